@@ -20,7 +20,7 @@ use crate::arguments::ClusterCommand;
 use crate::hosts::{agent_state, last_contact, tested_table};
 use crate::output::{Output, Style, cell, fit, sort_key};
 
-/// How much of the standard input is read, in bytes.
+/// The maximum number of bytes that are read from the standard input as a token.
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
 /// Executes a command of `cnm cluster`.
@@ -59,7 +59,7 @@ fn start_advice(program: &Path) -> String {
     )
 }
 
-/// The token of the command line, or else of the standard input.
+/// Parses the token in the argument. If the argument is missing or `-`, reads the token from the standard input.
 fn read_token(argument: Option<String>) -> Result<Token, Error> {
     let mut text = argument.filter(|text| text != "-").unwrap_or_default();
     if text.is_empty() {
@@ -67,7 +67,7 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
             eprint!("token: ");
             io::stdin().read_line(&mut text)
         } else {
-            // A token is ASCII, and what else UTF-16 has is skipped.
+            // Accept UTF-16 files, too: a token is ASCII, so dropping the NUL bytes decodes it.
             let mut bytes = Vec::new();
             let read = io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes);
             text = bytes.into_iter().filter(|byte| *byte != 0).map(char::from).collect();
@@ -153,7 +153,7 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
     Ok(Output::new(text, json!(removed)))
 }
 
-/// After a failure, it continues with the next host.
+/// Removes hosts from the cluster. If one host cannot be removed, continues with the next host.
 fn remove(hosts: &[String]) -> Output {
     let (mut removed, mut errors) = (Vec::new(), Vec::new());
     for host in hosts {

@@ -9,10 +9,7 @@ use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
 use crate::output::{Output, Style, cell, fit};
 
-/// Asks `overlay-agent` on this host.
-///
-/// # Errors
-/// If it does not answer.
+/// Shows the hosts, containers, ingress ports and problems that `overlay-agent` on this host knows.
 pub(crate) fn overlay(style: Style) -> Result<Output, Error> {
     let (status, json) = agent::status_with_json()?;
     Ok(Output::new(text(&status, style), json))

@@ -11,7 +11,7 @@ use system::process::is_root;
 use crate::hosts::tested_table;
 use crate::output::{Output, Style, escape_control_characters, sort_key};
 
-/// `cnm status`.
+/// Executes `cnm status` without an argument, which checks the whole host.
 pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     docker_driver::catch_up(runtime, Containers::New);
     let mut report = status::examine_host(runtime)?;
@@ -47,7 +47,7 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
     [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
 }
 
-/// `cnm status NETWORK`.
+/// Executes `cnm status NETWORK`, which checks one network.
 pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
@@ -86,7 +86,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     Ok(Output::new(text, json).with_problems(&findings.problems))
 }
 
-/// What was examined, and what not.
+/// Formats the lines `examined:` and `not examined:`.
 fn scope_text(findings: &Findings, style: Style) -> String {
     let examined = (!findings.examined.is_empty()).then(|| ("examined:", findings.examined.join("; ")));
     let lines = examined.into_iter().chain(findings.not_examined.iter().map(|what| ("not examined:", what.clone())));

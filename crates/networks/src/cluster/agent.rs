@@ -1,4 +1,4 @@
-//! Asks `overlay-agent` on this host, and finds out why it does not answer.
+//! Sends requests to `overlay-agent` on this host, and diagnoses an agent that does not answer.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -14,13 +14,13 @@ use system::daemon::has_systemd;
 use system::process::{self, Call};
 use system::programs;
 
-/// The name of the binary, and of its systemd unit.
+/// The name of the agent's binary and of its systemd unit.
 pub const PROGRAM: &str = "overlay-agent";
 
-/// Sends a request, and returns the response.
+/// Sends a request to the agent, and returns the response.
 ///
 /// # Errors
-/// Code 50 if the agent does not answer, code 7 if it refuses the request.
+/// [`Code::NotAvailable`] if the agent does not answer, and a configuration error if the agent refuses the request.
 pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response = plugin::ask_overlay_agent(&json!(request).to_string())
         .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
@@ -31,15 +31,12 @@ pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     }
 }
 
-/// Like [`ask`], for commands that need the agent. If it does not answer, the error says why.
-///
-/// # Errors
-/// Those of [`ask`].
+/// Like [`ask`], but if the agent does not answer, the error also says why, and how to start the agent.
 pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     ask(request).map_err(|error| if error.code == Code::NotAvailable { error.with_details(diagnose()) } else { error })
 }
 
-/// Returns what the agent knows, without testing the other hosts. Fails like [`require`].
+/// Returns the agent's view of the cluster, without testing the other hosts. Fails like [`require`].
 pub fn status() -> Result<Status, Error> {
     let (status, _) = status_with_json()?;
     Ok(status)
@@ -59,7 +56,7 @@ pub fn examine_hosts() -> Result<Status, Error> {
 
 /// Parses the agent's status. Adds a problem to the status and to its JSON if the agent is outdated.
 fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
-    // COMPAT(0.1.0-beta): its agent does not report a firewall layout.
+    // COMPAT(0.1.0-beta): that version's agent does not report a firewall layout.
     if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
         && let Some(problems) = json["problems"].as_array_mut()
     {
@@ -78,7 +75,7 @@ fn invalid(error: serde_json::Error) -> Error {
         .with_details("install the same version of overlay-agent and cnm")
 }
 
-/// Why the agent does not run, and how to start it.
+/// Returns advice that says why the agent is not running, and how to start it.
 pub(crate) fn diagnose() -> String {
     let start = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
@@ -97,26 +94,27 @@ pub(crate) fn diagnose() -> String {
     }
 }
 
-/// The last line that a service has logged, if it has failed.
+/// Returns the last log line of a failed systemd unit, or else the unit's `Result`. `None` if the unit has not failed.
 pub(crate) fn failure_in_journal(unit: &str) -> Option<String> {
     let result = has_systemd().then(|| programs::systemctl(&["show", "--property=Result", "--value", unit]).ok())??;
     if matches!(result.trim(), "" | "success") {
         return None;
     }
 
-    // Without this match, the last lines would be those of systemd.
+    // Match `_SYSTEMD_UNIT`, because `--unit` would also show systemd's own messages about the unit.
     let arguments = ["--lines=1", "--output=cat", "--quiet", &format!("_SYSTEMD_UNIT={unit}")];
     let line = programs::find("journalctl", "systemd").and_then(|program| programs::run(&program, &arguments, ""));
     Some(line.ok().filter(|line| !line.trim().is_empty()).unwrap_or(result).trim().to_owned())
 }
 
-/// The binary: beside `cnm`, or in `PATH`.
+/// Finds the agent's binary in the directory of the running program, or else in `PATH`.
 pub(crate) fn find_program() -> Result<PathBuf, Error> {
     let beside = env::current_exe().map(|path| path.with_file_name(PROGRAM)).ok().filter(|path| path.is_file());
     Ok(beside.map_or_else(|| programs::find(PROGRAM, "cnm"), Ok)?)
 }
 
-/// Runs the binary for a short job, and returns its output. The error is what it has logged.
+/// Runs the agent's binary with a one-shot flag such as `--check`, and returns its output. On failure, the error
+/// contains its stderr.
 pub(crate) fn run(arguments: &[&str]) -> Result<String, Error> {
     let program = find_program()?;
     let output = process::run(&Call { arguments, ..Call::new(&program) })
@@ -125,7 +123,8 @@ pub(crate) fn run(arguments: &[&str]) -> Result<String, Error> {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }
 
-    // Up to version 0.2.0, an error of the TOML parser repeats a line of the file, which may have the key.
+    // COMPAT(0.2.0): that version's TOML errors quote a line of the file (`1 | …`). Drop such lines, because they may
+    // contain the cluster key.
     let log = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty() && !line.contains(" |")).collect();
     Err(Error::config(lines.join(": ")))

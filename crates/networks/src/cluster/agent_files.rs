@@ -1,4 +1,4 @@
-//! Writes the configuration of `overlay-agent`, and reads what the agent has saved.
+//! Writes the configuration file of `overlay-agent`, and reads the agent's state files.
 
 use std::fs;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use system::file::{self, Access, Durability};
 use toml::Spanned;
 
-/// The part of the configuration that is changed here.
+/// The `seeds` key of the agent's configuration, with its position in the file so that it can be edited in place.
 #[derive(Deserialize)]
 struct Configuration {
     seeds: Option<Spanned<Value>>,
@@ -24,7 +24,8 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
     write(&configuration(token))
 }
 
-/// Writes the configuration of the first host. Its first line keeps [`seeds_if_unedited`] from taking it for another's.
+/// Writes the configuration of a cluster's first host. The leading comment keeps [`seeds_if_unedited`] from mistaking
+/// the file for the work of `cnm cluster join`.
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write(&format!("# Written by `cnm cluster init`.\n\n{}", configuration(token)))
 }
@@ -37,7 +38,7 @@ pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     if new == text { Ok(()) } else { write(&new) }
 }
 
-/// The seeds, if the configuration is as `cnm cluster join` writes it for the port and the keys of a token.
+/// Returns the configured seeds, if the file is exactly what `cnm cluster join` writes for the token's port and keys.
 pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     let text = fs::read_to_string(CONFIG_FILE).ok()?;
     let seeds = toml::from_str::<Configuration>(&text).ok()?.seeds?;
@@ -45,33 +46,35 @@ pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     (configuration(&token) == text).then_some(token.seeds)
 }
 
-/// Whether the agent has saved any other host.
+/// Whether the agent's state files list any other host.
 pub(super) fn remembers_hosts() -> bool {
     saved_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
 }
 
-/// The names of the networks in which the agent has claimed host subnets.
+/// Returns the names of the networks in which the agent has claimed host subnets.
 pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, name)| name)
 }
 
-/// Whether the agent has a claim in a network, and its definition has the options.
+/// Whether the agent has claimed host subnets in a network, and has saved the network's options with the claim.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
     let mut claims = saved_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
     claims.any(|claimed| claimed["name"] == network && claimed["options"].is_object())
 }
 
-/// Deletes the claim in a network. The agent notices it, and releases the host subnets.
+/// Deletes the file with this host's claim in a network. The agent notices the deletion, and releases the host subnets.
 pub(super) fn delete_claim(network: &str) {
-    // Ignore errors: then the claim expires.
+    // Ignore errors: a claim that cannot be deleted expires later.
     claims().filter(|(_, name)| name == network).for_each(|(path, _)| drop(fs::remove_file(path)));
 }
 
+/// Returns the state file and the network name of each of this host's claims.
 fn claims() -> impl Iterator<Item = (PathBuf, String)> {
     saved_files()
         .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))
 }
 
+/// Returns the path and JSON of each readable state file of the agent.
 fn saved_files() -> impl Iterator<Item = (PathBuf, Value)> {
     let entries = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().flat_map(fs::read_dir).flatten();
     entries
@@ -94,9 +97,9 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
     text
 }
 
-/// A configuration with more seeds. `None` if it cannot be parsed.
+/// Returns the configuration `text` with the missing `seeds` added, or `None` if the text cannot be parsed.
 ///
-/// They come last, because the route to the first seed selects the address of this host.
+/// New seeds are appended, because the route to the first seed selects this host's address.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old) = toml::from_str::<Configuration>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));
@@ -113,7 +116,7 @@ fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
 }
 
 fn write(text: &str) -> Result<(), Error> {
-    // The file may be a link to one that another program manages.
+    // The file may be a symlink that another program manages, so replace the symlink's target.
     let path = fs::canonicalize(CONFIG_FILE).unwrap_or_else(|_| Path::new(CONFIG_FILE).to_owned());
     file::replace(&path, &path.with_extension("new"), text.as_bytes(), Access::Private, Durability::Synced)
         .map_err(|error| Error::new(Code::Io, format!("cannot write {CONFIG_FILE}: {error}")))

@@ -22,10 +22,11 @@ use crate::properties::is_internal;
 /// The names of the option for the MTU.
 pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 
-/// The answer of the agent.
+/// The agent's response to `Find`, `Define` and `Forget`.
 #[derive(Deserialize)]
 struct Answer {
     network: Option<OverlayDefinition>,
+    /// Whether this host must create the network with exactly the cluster's definition.
     #[serde(default)]
     binding: bool,
 }
@@ -35,8 +36,8 @@ struct List {
     networks: Vec<OverlayDefinition>,
 }
 
-/// Takes over what the user has not chosen from the definition of the network on other hosts. Does nothing if no host
-/// has it, or the agent does not run.
+/// Fills in the settings that the user has left out from the cluster's definition of the overlay. Does nothing if no
+/// host has the overlay, or if the agent is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
@@ -46,21 +47,21 @@ pub fn inherit_options(new: &mut NewNetwork) {
     }
 }
 
-/// How the other hosts define a network. `None` if none has it, or the agent does not run.
+/// Returns the cluster's definition of a network. `None` if no host has the network, or if the agent is not running.
 pub(crate) fn find(name: &str) -> Option<OverlayDefinition> {
     agent::ask::<Answer>(&Request::Find { name: name.to_owned() }).ok()?.network
 }
 
-/// The networks of the other hosts. None if the agent does not run.
+/// Returns the definitions of the other hosts' overlays. The list is empty if the agent is not running.
 pub(crate) fn list() -> Vec<OverlayDefinition> {
     agent::ask::<List>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
 }
 
-/// Compares a new network with those of the cluster. Warns if one with another name has its addresses: that is harmless
-/// as long as no host needs both.
+/// Compares a new network with the cluster's overlays. Overlapping subnets of an overlay with another name only cause a
+/// warning: they are harmless as long as no host needs both networks.
 ///
 /// # Errors
-/// If the cluster has a network of this name with other values.
+/// If the cluster has an overlay with the same name but different settings.
 pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
@@ -88,7 +89,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Adds the default `hostPrefix` to a definition that has all its options.
+/// Fills in the default `hostPrefix` of each subnet. A definition whose options are unknown stays unchanged.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     for subnet in network.subnets.iter().filter(|_| network.options.is_some()) {
         network.host_prefixes.entry(*subnet).or_insert_with(|| default_host_prefix(*subnet));
@@ -96,8 +97,8 @@ fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     network
 }
 
-/// Frees this host's subnets in an overlay that was removed, and tells the cluster. Returns whether other hosts still
-/// have the network.
+/// Frees this host's subnets in a removed overlay, and reports the removal to the cluster. Returns whether other hosts
+/// may still have the network.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
     let answer = agent::ask::<Answer>(&Request::Forget { name: name.to_owned() });
@@ -109,17 +110,18 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     answer.map_or(true, |answer| answer.network.is_some())
 }
 
-/// Whether this host has host subnets in a network, whose file may be deleted.
+/// Whether this host has claimed host subnets in a network. A claim can outlive the network's configuration file.
 pub fn is_claimed(name: &str) -> bool {
     agent_files::claimed_networks().any(|claimed| claimed == name)
 }
 
-/// Whether the agent knows all options of a network of this host. Versions before 0.3.0 have not passed them.
+/// Whether the agent has saved the options of one of this host's networks. Before 0.3.0, cnm did not send the options
+/// to the agent.
 pub(crate) fn is_defined(name: &str) -> bool {
     agent_files::has_claim_with_options(name)
 }
 
-/// The description of a network that another host has.
+/// Returns the settings with which this host can create another host's overlay.
 pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     let flags = if let Some(Creator::Cnm(flags)) = &network.creator { flags.clone() } else { CreateFlags::default() };
     let mut new = NewNetwork {
@@ -137,7 +139,7 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     new
 }
 
-/// Adds what a description lacks of a definition.
+/// Fills in the settings that `new` lacks from an overlay's definition. The user's own choices are kept.
 pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
@@ -171,7 +173,8 @@ pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     }
 }
 
-/// Advertises a network that was just created. If the other hosts have it in another way, it is the newer one.
+/// Advertises a network that was just created. If its settings differ from the cluster's definition, it gets a higher
+/// version, which marks it as the newer definition.
 pub fn define(network: &NetworkConfig) {
     let Some(new) = definition(network) else { return };
     let version = find(&new.name).map_or(1, |current| {
@@ -189,11 +192,12 @@ pub(crate) fn define_existing(network: &NetworkConfig) {
 }
 
 fn send(network: &NetworkConfig, shared: OverlayDefinition) {
-    // Without the agent, the other hosts learn it with the first container.
+    // Ignore errors: if the agent is not running, the other hosts learn of the network when its first container starts.
     let _ = agent::ask::<Answer>(&Request::Define(OverlayDefinition { creator: creator(network, &shared), ..shared }));
 }
 
-/// How a network was created. `None` if another host would not get the same plugins from the flags that are shared.
+/// Returns the program and the flags that created a network. `None` if another host could not recreate the network from
+/// those flags.
 fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creator> {
     match network.metadata.origin {
         Origin::Podman => return Some(Creator::Podman),
@@ -210,13 +214,15 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
+    // The file may have been edited, or created with host-specific flags such as `--ip-range`. The metadata records
+    // neither, so generate the configuration that another host would get, and compare the plugins.
     let copy =
         to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }
 
-/// The definition of an overlay whose hosts find each other by `overlay-agent`. `None` for other networks.
+/// Returns the definition of an overlay whose control plane is `overlay-agent`, and `None` for any other network.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let overlay = network.overlay()?;
     if !overlay.uses_agent() {

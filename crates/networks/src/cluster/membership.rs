@@ -27,32 +27,32 @@ use crate::store;
 
 /// How long the agent may need to start, and to get a response of another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long hosts that the agent knows need to answer.
+/// How long `cnm cluster join` on a member waits for contact with a token's hosts before it adds them as seeds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between two requests meanwhile. The agent reports no events.
+/// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How many hosts a token names.
+/// The maximum number of host addresses in a token.
 const TOKEN_SEEDS: usize = 3;
 
 /// Whether the agent runs after [`init`] or [`join`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Started {
-    /// It answers.
+    /// The agent is running.
     Running,
-    /// The host has no systemd, so the user must run this binary.
+    /// The host has no systemd, so the user must start the agent's binary, which is at this path.
     ByUser(PathBuf),
 }
 
-/// A host that is not in the cluster any more.
+/// A host that has left the cluster, or was removed from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removed {
-    /// Its name.
+    /// The host's name.
     pub host: String,
-    /// Its host subnets, which are free.
+    /// The host subnets that the removal has freed.
     pub subnets: BTreeSet<IpNet>,
 }
 
-/// Makes this host the first one of a new cluster. `address` is where the others reach it.
+/// Creates a cluster with this host as its first member. Other hosts will reach this host at `address`.
 ///
 /// # Errors
 /// If the host is in a cluster already, or the agent does not start.
@@ -75,7 +75,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
         keys: vec![agent::run(&["--new-key"])?],
     })?;
     let token = token().map_err(|_| {
-        // Ignore errors: the first one is more useful.
+        // Ignore a failed cleanup: the error below is more useful.
         let _ = fs::remove_file(CONFIG_FILE);
         Error::config("this host has no default route, so the address by which others reach it is unknown")
             .with_details("name it: cnm cluster init --address ADDRESS")
@@ -83,8 +83,10 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
     Ok((token, start(runtime)?))
 }
 
-/// Makes this host a member of the cluster of a token. A member that reaches none of the token's hosts gets them as
-/// seeds. If an earlier token has never led to another host, this one replaces it.
+/// Joins the cluster that a token describes.
+///
+/// If this host is a member already but reaches none of the token's hosts, they are added to its seeds. If an earlier
+/// join has never reached another host, the new token replaces the earlier configuration.
 ///
 /// # Errors
 /// If the host is in another cluster, or the agent does not start.
@@ -116,7 +118,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     Ok(started)
 }
 
-/// Replaces the configuration that has the token `own`, and lets a running agent use it.
+/// Replaces the configuration of `current_token` with the settings of `token`, and reloads or stops a running agent.
 fn replace_configuration(runtime: &Runtime, own: &Token, token: &Token) -> Result<(), Error> {
     let has_same_seeds = agent_files::seeds_if_unedited(own).as_ref() == Some(&token.seeds);
     if has_same_seeds && (own.port, &own.keys) == (token.port, &token.keys) {
@@ -125,21 +127,21 @@ fn replace_configuration(runtime: &Runtime, own: &Token, token: &Token) -> Resul
     agent_files::write_configuration(token)?;
     runtime.note(format!("no host has answered to the earlier token, so this one replaces it in {CONFIG_FILE}"));
     if has_systemd() {
-        // Fails if the unit is not installed. `start` reports that.
+        // Ignore errors: if the unit is not installed, `start` reports that later.
         let _ = systemctl(&["stop", agent::PROGRAM]);
     }
-    // Only a new process opens another port.
+    // A reload cannot change the agent's UDP port, so stop the agent if the port differs.
     signal_agent(if own.port == token.port { Signal::SIGHUP } else { Signal::SIGTERM })
 }
 
-/// Sends a signal to the agent, if it runs. After SIGTERM, waits for its end.
+/// Sends a signal to the agent, if it is running. After SIGTERM, waits until the agent has exited.
 fn signal_agent(signal: Signal) -> Result<(), Error> {
     let Listener::Running(Some(process)) = Listener::at(Path::new(OVERLAY_AGENT_SOCKET)) else { return Ok(()) };
     let sent = if signal == Signal::SIGTERM { process.end(signal) } else { process.signal(signal) };
     sent.map_err(|error| Error::new(Code::Io, format!("cannot send {signal} to overlay-agent: {error}")))
 }
 
-/// Whether one of the other hosts of a token answers within a moment, or the token names only this host.
+/// Whether the agent reaches one of the token's hosts within [`ANSWER_TIMEOUT`], or the token lists only this host.
 fn reaches_a_seed(token: &Token) -> Result<bool, Error> {
     let is_reached = || {
         let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
@@ -157,14 +159,14 @@ fn is_unanswered_join(own: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
     let Some(seeds) = agent_files::seeds_if_unedited(own).filter(|_| !has_contact) else { return Ok(false) };
-    // Before version 0.3.0, `init` writes the same file, with no other seed than this host.
+    // COMPAT(0.2.0): that version's `init` writes the same file as `join`, but lists no other host as a seed.
     Ok(!are_own_addresses(&seeds)?)
 }
 
-/// Waits until another host has answered. Returns the status after a test of the ports.
+/// Waits until another host has answered, then tests the hosts' VXLAN ports and returns the agent's status.
 ///
 /// # Errors
-/// If none answers.
+/// If no host answers before the timeout.
 pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
     let has_contact = |status: &Status| status.hosts.iter().any(|host| host.alive);
     if wait_for_status(has_contact)?.is_some() {
@@ -181,7 +183,7 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
         )))
 }
 
-/// The token for other hosts. It names this host, and some others whose agents run.
+/// Returns the token with which other hosts join. It lists this host and a few other reachable hosts as seeds.
 ///
 /// # Errors
 /// If the agent's configuration is missing or not valid.
@@ -191,15 +193,16 @@ pub fn token() -> Result<Token, Error> {
         token.map_err(|reason| Error::internal(format!("overlay-agent's token is not valid: {reason}")))?;
 
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
-    // A host behind NAT is known by its IPv6 address in the WireGuard tunnels.
+    // List only hosts of this host's IP family: a host behind NAT is known by its IPv6 address inside the WireGuard
+    // tunnels, which a new host cannot reach.
     let is_ipv4 = token.seeds[0].is_ipv4();
     let others = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
     token.seeds.extend(others.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
     Ok(token)
 }
 
-/// Takes this host out of its cluster, ends the agent, and deletes its files. Returns `None` if the agent did not run,
-/// so that the other hosts do not know it.
+/// Removes this host from its cluster, stops the agent, and deletes the agent's files. Returns `None` if the agent was
+/// not running, in which case the other hosts are not notified.
 ///
 /// # Errors
 /// If the host is in no cluster, or has containers in an overlay.
@@ -212,7 +215,7 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     };
 
     if has_systemd() {
-        // Fails if the unit is not installed.
+        // Ignore errors: the unit may not be installed.
         let _ = systemctl(&["disable", "--now", agent::PROGRAM]);
     }
     if let Listener::Running(Some(process)) = listener {
@@ -231,7 +234,7 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     Ok(removed)
 }
 
-/// Fails if an overlay has a container. A running agent checks that itself.
+/// Fails if this host has a container in an overlay. Needed only while the agent, which has the same check, is stopped.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
     let configured = store::networks(runtime)?.into_iter().filter(|network| definitions::definition(network).is_some());
     let names: BTreeSet<String> =
@@ -254,10 +257,10 @@ pub(crate) fn leave_when_idle(runtime: &Runtime) -> Result<Option<Removed>, Erro
     leave(runtime)
 }
 
-/// Removes another host, whose agent does not run.
+/// Removes another host from the cluster.
 ///
 /// # Errors
-/// If there is no such host, or its agent runs.
+/// If there is no such host, or its agent is still running.
 pub fn remove(host: &str) -> Result<Removed, Error> {
     agent::require(&Request::Remove { host: host.to_owned() })
 }
@@ -283,7 +286,7 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
             Error::from(error)
                 .with_details("`cnm install` installs the unit; then run: systemctl enable --now overlay-agent")
         })?;
-        // It returns when the agent is ready, or has failed.
+        // `systemctl start` returns when the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
@@ -299,10 +302,10 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
     Ok(Started::Running)
 }
 
-/// Waits until the agent's status is as wanted. `None` after the timeout.
+/// Polls the agent until its status satisfies `is_wanted`. Returns `None` after the timeout.
 ///
 /// # Errors
-/// If the agent does not answer then.
+/// If the agent still does not answer when the timeout expires.
 fn wait_for_status(is_wanted: impl Fn(&Status) -> bool) -> Result<Option<Status>, Error> {
     let mut status = None;
     wait_until(CONTACT_TIMEOUT, POLL_INTERVAL, || {

@@ -1,7 +1,8 @@
-//! An overlay that several of `cnm`, podman and Docker have created on one host.
+//! Lets `cnm`, podman and Docker share an overlay on one host.
 //!
-//! Each program keeps its own description. They have the same name and VNI, so all containers are on one bridge, and
-//! get their addresses from one store. The network is removed with its last description.
+//! Each engine keeps its own configuration of the overlay, called a description. All descriptions have the same name
+//! and VNI, so all containers are on one bridge, and get their addresses from one IPAM store. The network is removed
+//! with its last description.
 
 use agent_protocol::Difference;
 use cni::Error;
@@ -16,20 +17,14 @@ use crate::cluster::definitions::{self, definition};
 use crate::new_network::{Conflist, Driver, NewNetwork};
 use crate::store;
 
-/// All networks, and the further descriptions of shared overlays.
-///
-/// # Errors
-/// If the networks cannot be read.
+/// Returns the configurations of all networks. An overlay that several engines share appears once for each engine.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let (content, mut hidden) = store::read_with_hidden(runtime)?;
     hidden.retain(|network| content.networks.iter().any(|first| is_same(first, network)));
     Ok([content.networks, hidden].concat())
 }
 
-/// Another program that has this overlay, too.
-///
-/// # Errors
-/// If the networks cannot be read.
+/// Returns the name of another engine on this host that has the same overlay.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if definition(network).is_none() {
         return Ok(None);
@@ -43,16 +38,16 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
     }))
 }
 
-/// Whether the `network create` of an engine can join a network of this host.
+/// Whether `network create` of `engine` may reuse an existing network, which must be another engine's overlay.
 pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definition(network).is_some()
 }
 
-/// Takes over what the user has not chosen: from the overlay of that name on this host, or else from the other hosts.
-/// Returns the one of this host.
+/// Fills in the settings that the user has left out: from this host's overlay with the same name, or else from the
+/// cluster's definition. Returns this host's overlay, if there is one.
 ///
 /// # Errors
-/// If another kind of network has the name.
+/// If the name belongs to a network that `engine` cannot join.
 pub fn inherit_options<'a>(
     new: &mut NewNetwork,
     engine: Origin,
@@ -71,10 +66,8 @@ pub fn inherit_options<'a>(
     Ok(Some(existing))
 }
 
-/// Checks that a new description has the same links, rules and addresses as the existing one.
-///
-/// # Errors
-/// If not. The error names the first difference.
+/// Checks that an engine's new configuration of an overlay gives the same links, rules and addresses as the existing
+/// configuration. The error names the first setting that differs.
 pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
     let here = network_wide_keys(new)?;
     let there = network_wide_keys(existing)?;

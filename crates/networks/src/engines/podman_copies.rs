@@ -1,5 +1,5 @@
-//! Copies of podman's overlays. podman does not notify its drivers when it removes a network, so
-//! `repair::follow_podman` compares the networks with these.
+//! Keeps a copy of the configuration of each podman overlay. podman does not notify its drivers when it removes a
+//! network, so `repair::follow_podman` detects removals by comparing podman's networks with the copies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,30 +13,26 @@ use system::file::{self, Access, Durability};
 use crate::cluster::definitions;
 use crate::engines::multi_engine;
 
-/// Has the CNI configuration of each network, in a file with its name.
+/// The directory of the copies. Each file has a CNI configuration, and is named after its network.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
 
 fn path(network: &str) -> PathBuf {
     Path::new(DIRECTORY).join(network)
 }
 
-/// Whether a network has a copy, so that its removal will be noticed.
+/// Whether cnm has saved a copy of a podman network, and so will notice when podman removes the network.
 pub fn has_copy(network: &str) -> bool {
     path(network).exists()
 }
 
-/// The overlays that podman has.
-///
-/// # Errors
-/// If the networks cannot be read.
+/// Returns podman's overlays that use `overlay-agent`.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = multi_engine::descriptions(runtime)?;
     networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::definition(network).is_some());
     Ok(networks)
 }
 
-/// The copies of networks that are not among `overlays` any more, or that were created again with other links or
-/// subnets.
+/// Returns the saved copies whose network is missing from `overlays`, or was recreated with another definition.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten().map(|entry| entry.path());
     let read = |file: PathBuf| {
@@ -54,16 +50,14 @@ pub(crate) fn is_saved(network: &NetworkConfig) -> bool {
     fs::read(path(&network.name)).is_ok_and(|bytes| bytes == network.bytes)
 }
 
-/// Saves a copy of a network, unless it is there.
-///
-/// # Errors
-/// If the file cannot be written.
+/// Saves a copy of a network's configuration, unless an identical copy exists.
 pub fn save(network: &NetworkConfig) -> Result<(), Error> {
     if is_saved(network) {
         return Ok(());
     }
     let path = path(&network.name);
-    // The caller has the lock of the configurations. The temporary file must not look like a copy.
+    // A fixed temporary name is safe, because the caller holds the configuration lock. The file is outside of the
+    // directory, so that it is never read as a copy.
     let temporary = Path::new(DIRECTORY).with_extension("new");
     file::replace(&path, &temporary, &network.bytes, Access::Public, Durability::Synced)
         .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))

@@ -1,4 +1,4 @@
-//! What `overlay-agent` reports, and the hosts that do not answer.
+//! Adds the problems that `overlay-agent` reports, and the unreachable hosts, to `cnm status`.
 
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};

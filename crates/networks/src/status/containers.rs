@@ -1,4 +1,4 @@
-//! Whether the connected containers are as configured, and have their ports.
+//! Checks that connected containers match their configuration, and that their published ports do not conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ use super::{ignored_keys, routes};
 use crate::held_ports::{self, HeldPort};
 use crate::repair::{Outcome, repair_attachments};
 
-/// Examines the containers of a network, which are among `all` attachments. Returns how many were not checked.
+/// Checks the running containers of one network. Returns the number of containers that could not be checked.
 pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str, all: &[Attachment]) -> usize {
     let locator = Locator::default();
     let mut running = Vec::new();
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
-    // Without a result, ADD has not ended.
+    // Skip attachments without a cached result: their ADD has not finished.
     for attachment in all.iter().filter(|attachment| attachment.network == network && attachment.result.is_some()) {
         match locator.netns_state(attachment) {
             NetnsState::Exists => running.push(attachment.clone()),
@@ -62,7 +62,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     unchecked
 }
 
-/// Adds the ports that two containers publish. `only` selects one network.
+/// Reports the host ports that two containers publish. `only_network` limits the report to one network.
 pub(super) fn examine_ports(findings: &mut Findings, runtime: &Runtime, all: &[Attachment], only: Option<&str>) {
     const WHAT: &str = "ports that two containers publish";
     let held = match held_ports::list(runtime, all) {
@@ -101,7 +101,7 @@ pub(super) fn examine_ports(findings: &mut Findings, runtime: &Runtime, all: &[A
     }
 }
 
-/// Adds the running containers that wait for the port of one that has ended without DEL.
+/// Reports running containers whose published port still leads to a container that has exited without DEL.
 fn examine_ended_holders(
     findings: &mut Findings,
     runtime: &Runtime,
@@ -112,7 +112,8 @@ fn examine_ended_holders(
     let mut reported = BTreeSet::new();
     for ended in held_ports::list_of(runtime, all, NetnsState::Deleted)? {
         let (port, protocol, target) = (ended.port.port, ended.port.protocol, ended.port.target.0);
-        // A running container may have got its address.
+        // If a running container has reused the exited container's address, the port's rules may belong to the running
+        // container.
         if held.iter().any(|one| one.port.target.0 == target) {
             continue;
         }
@@ -135,7 +136,8 @@ fn examine_ended_holders(
     Ok(())
 }
 
-/// Names the containers that plugins of cnm have connected without a saved result. `only` selects one network.
+/// Lists as "not examined" the containers that cnm's plugins have connected, but that have no cached result.
+/// `only_network` limits the list to one network.
 pub(super) fn note_unsaved(findings: &mut Findings, all: &[Attachment], only: Option<&str>) {
     let connected =
         Linux::open(None).map_err(Error::from).and_then(|mut host| lifecycle::connected_endpoints(&mut host, only));

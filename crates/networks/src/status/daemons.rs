@@ -1,4 +1,4 @@
-//! The daemons and systemd units of this host, except `overlay-agent`.
+//! Checks cnm's daemons and systemd units on this host, except `overlay-agent`.
 
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
@@ -12,16 +12,17 @@ use super::findings::Findings;
 use crate::cluster::agent;
 use crate::daemon_socket::{Listener, OnDemandDaemon, on_demand_daemons};
 
-/// A daemon of this host.
+/// The state of one of cnm's daemons on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Daemon {
-    /// The name of its binary or unit.
+    /// The name of the daemon's binary or systemd unit.
     pub name: &'static str,
     /// `running`, `failed`, `stopped`, or `not needed`.
     pub state: &'static str,
 }
 
-/// Lists the daemons. If a container lacks its resolver or its lease, its CHECK reports that.
+/// Returns the state of each daemon, and reports failed systemd units. A stopped DNS or DHCP daemon is not reported
+/// here, because CHECK fails for each container that needs the daemon.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {

@@ -1,4 +1,4 @@
-//! Whether Docker's own containers lack the protection of the policy of `FORWARD`.
+//! Checks that the policy of iptables' `FORWARD` chain protects the containers on Docker's own bridges.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use super::findings::Findings;
 /// The directory that Docker's daemon creates when it starts.
 const DOCKER_DIRECTORY: &str = "/run/docker/libnetwork";
 
-/// Warns if Docker relies on the policy of `FORWARD`, and has not set it. It is no problem, because an administrator
-/// may want that, or have another firewall.
+/// Warns if Docker relies on the policy DROP in `FORWARD`, but the policy is ACCEPT. This is only a warning, because
+/// the administrator may have chosen ACCEPT, or may use another firewall.
 pub(super) fn examine(findings: &mut Findings) {
     if !Path::new(DOCKER_DIRECTORY).exists() {
         return;
@@ -36,9 +36,9 @@ fn list_filter_rules() -> Result<String, Error> {
     Ok(programs::run(&iptables, &["-w", "-S"], "")?)
 }
 
-/// Whether the output of `iptables -S` has a bridge of Docker before version 28, and accepts by default.
+/// Whether the output of `iptables -S` shows a bridge of Docker 27 or older, and `FORWARD` accepts by default.
 ///
-/// Since version 28, the chain `DOCKER` drops packets to unpublished ports, and `FORWARD` has no rule for each bridge.
+/// Since Docker 28, the chain `DOCKER` drops packets to unpublished ports, and `FORWARD` has no rule for each bridge.
 fn accepts_unpublished_ports(rules: &str) -> bool {
     let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
     let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];

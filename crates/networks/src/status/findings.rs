@@ -29,19 +29,19 @@ pub(super) fn network_problem(network: &str, Error { msg, details, .. }: Error) 
     Problem { network: Some(network.to_owned()), ..Problem::error(format!("network {network}: {msg}"), details) }
 }
 
-/// The results of an examination.
+/// The problems that `cnm status` has found, and the checks that it has run or skipped.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
-    /// What affects containers, or the next start of one.
+    /// The problems that affect running containers, or keep new containers from starting.
     #[serde(serialize_with = "serialize_problems")]
     pub problems: Vec<Problem>,
-    /// What is wrong, but affects none.
+    /// The problems that affect no container.
     #[serde(serialize_with = "serialize_problems")]
     pub warnings: Vec<Problem>,
-    /// The kinds of things that were examined.
+    /// The subjects of the checks that were run, for example `daemons`.
     pub examined: Vec<&'static str>,
-    /// What could not be examined, and why.
+    /// The subjects of the checks that were skipped, usually with the reason.
     pub not_examined: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ impl Findings {
         }
     }
 
-    /// Notes that a kind of things was examined, or why not.
+    /// Records a subject as examined, or as not examined if `result` is an error.
     pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
         match result {
             Ok(()) if self.examined.contains(&what) => {}

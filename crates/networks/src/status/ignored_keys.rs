@@ -1,4 +1,4 @@
-//! Whether another project's plugin has ignored a key that only cnm has, or would ignore it.
+//! Finds cnm-specific configuration keys that another project's plugin has ignored, or would ignore.
 
 use cni::Error;
 use cni::json::Node;
@@ -15,11 +15,11 @@ use problem::{Problem, Severity};
 
 use super::findings::{Findings, and_others, network_problem};
 
-/// Adds the keys that are lost if a container runtime reads a network's file, and executes the first plugins in
-/// `CNI_PATH`.
+/// Reports the keys of a network that would be ignored because a container runtime finds another project's plugin first
+/// in `CNI_PATH`.
 pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) {
-    // Only cnm's drivers connect to the networks of podman and Docker. The runtime of a network that has no file here
-    // may have its own directory of plugins.
+    // podman's and Docker's networks are always connected by cnm's drivers. If a network is known only from a cached
+    // result, its runtime may use another plugin directory, so `CNI_PATH` proves nothing.
     if network.is_from_cached_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
         return;
     }
@@ -34,7 +34,8 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     }
 }
 
-/// Adds the `running` containers of a network whose driver has ignored a key for safety.
+/// Reports the `running` containers that are not isolated, because another project's plugin has connected them and has
+/// ignored a security key.
 pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[Attachment]) {
     let locator = Locator::default();
     let mut exposed = Vec::new();

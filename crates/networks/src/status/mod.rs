@@ -1,4 +1,4 @@
-//! `cnm status`: examines the daemons, the networks and the other hosts now.
+//! `cnm status`: checks the current state of the daemons, the networks and the other hosts.
 
 mod cluster;
 mod containers;
@@ -41,22 +41,23 @@ use crate::repair::host;
 use crate::store::conflist::is_for_pods;
 use crate::{cni_status, store};
 
-/// What is never examined.
+/// The subjects that `cnm status` can never check. They are listed under "not examined".
 const OUT_OF_REACH: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
+/// How the check with CNI's STATUS is listed under "examined" and "not examined".
 const NEXT_START: &str = "that containers can be started";
 
-/// A network of this host.
+/// The state of one network on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NetworkStatus {
-    /// Its name.
+    /// The network's name.
     pub name: String,
-    /// Docker's name of its driver.
+    /// The network's driver, under the name that Docker uses.
     pub driver: String,
-    /// The number of its containers on this host.
+    /// The number of the network's containers on this host.
     pub containers: usize,
-    /// How many of them were not checked, for example because another project's plugin has connected them.
+    /// The number of containers that were not checked, for example because another project's plugin has connected them.
     pub unchecked: usize,
-    /// Whether it has no problem, and containers can be connected to it.
+    /// Whether the network has no problem, and accepts new containers.
     pub ready: bool,
 }
 
@@ -65,25 +66,23 @@ pub struct NetworkStatus {
 pub struct Report {
     /// All daemons.
     pub daemons: Vec<Daemon>,
-    /// All networks, but built-in ones only if they have containers.
+    /// The host's networks. A built-in network is listed only if it has containers.
     pub networks: Vec<NetworkStatus>,
     /// The other hosts of the cluster.
     pub hosts: Vec<Host>,
-    /// What is wrong, and what was examined.
+    /// The problems, and the checks that were run or skipped.
     #[serde(flatten)]
     pub findings: Findings,
-    /// The firewall chains that drop by default, and see packets of published ports.
+    /// The firewall chains that drop by default, and that packets to published ports must pass.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
     pub default_drop_chains: Vec<DefaultDropChain>,
-    /// Whose firewall rules are stale. That is no problem: a runtime may be about to delete them.
+    /// The owners of stale firewall rules. Stale rules do not count as a problem, because a runtime may be about to
+    /// delete them.
     #[serde(rename = "staleRules", skip_serializing_if = "Option::is_none")]
     pub stale_rules: Option<String>,
 }
 
-/// Examines the whole host. It needs root.
-///
-/// # Errors
-/// If the networks or the saved results cannot be read.
+/// Checks the daemons, all networks, the firewall and the other hosts of the cluster. Needs root.
 pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let content = store::read_networks(runtime)?;
     let (mut networks, attachments) = (content.networks, runtime.attachments()?);
@@ -113,7 +112,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     containers::examine_ports(findings, runtime, &attachments, None);
     for network in progress::count("network", &networks) {
         let name = &network.name;
-        // Its plugin would only repeat that the agent does not answer.
+        // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
         let is_cut_off = is_agent_down && definitions::definition(network).is_some();
         let error = if is_cut_off { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !is_cut_off && error.is_none();
@@ -136,7 +135,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Whether a network has a container, or was created for some. Packages bring files that nobody uses.
+/// Whether a network has a container, is meant for pods, or was created by cnm, podman or Docker. Other networks may be
+/// unused examples that a package has installed.
 fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment]) -> bool {
     let locator = Locator::default();
     network.metadata.origin != Origin::Other
@@ -144,10 +144,10 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
         || attached_to(attachments, &network.name).any(|one| locator.netns_state(one) != NetnsState::Deleted)
 }
 
-/// Like [`cni_status::check_network`], and notes what was examined.
+/// Runs [`cni_status::check_network`], and records in `findings` whether the plugins could be asked for their STATUS.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
-    // Its runtime may have the plugins in a directory of its own.
+    // The runtime that has cached the result may keep its plugins outside of `CNI_PATH`.
     if network.is_from_cached_result
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
@@ -169,20 +169,20 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
 /// The result of [`examine_network`].
 #[derive(Debug, Clone)]
 pub struct NetworkReport {
-    /// The network.
+    /// The configuration of the examined network.
     pub network: NetworkConfig,
-    /// See [`cni_status::check_network`].
+    /// Whether the plugins have checked the host with CNI's STATUS. See [`cni_status::check_network`].
     pub has_status: bool,
-    /// What is wrong with its containers, and what was examined.
+    /// The network's problems, and the checks that were run or skipped.
     pub findings: Findings,
-    /// See [`NetworkStatus::unchecked`].
+    /// The number of containers that were not checked. See [`NetworkStatus::unchecked`].
     pub unchecked: usize,
 }
 
-/// Examines the network with a name or an id.
+/// Checks one network and its containers. `argument` is the network's name or id.
 ///
 /// # Errors
-/// If there is no such network, or no container can be connected to it.
+/// If the network does not exist, or cannot accept new containers.
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
     let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
@@ -213,7 +213,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 }
 
 impl Report {
-    /// Adds what belongs to no network.
+    /// Adds the host-wide checks: router advertisements, firewall settings, default-drop chains and stale rules.
     fn add_host(&mut self) -> Result<(), Error> {
         if let Some(names) = host::find_uplinks_without_advertisements()? {
             let msg = format!("router advertisements on {names} are ignored, because cnm has enabled IPv6 forwarding");

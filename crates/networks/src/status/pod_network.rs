@@ -1,4 +1,4 @@
-//! What the daemon of a Kubernetes node has found.
+//! Adds the problems that cnm's daemon on a Kubernetes node has found to `cnm status`.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;
@@ -10,7 +10,9 @@ use crate::properties::has_pod_routes;
 
 const WHAT: &str = "the routes to the other nodes, and pings to their gateway addresses";
 
-/// Adds its findings, if this is such a node. The daemon may have found why the network is missing in `networks`.
+/// Adds the problems in the Kubernetes daemon's status file, or reports that the daemon is not running.
+///
+/// The file is read even if `networks` lacks the pod network, because the file may say why that network is missing.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
     if let Some(reported) = pod_routes::status::read() {
         for problem in reported {

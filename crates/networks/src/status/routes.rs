@@ -1,5 +1,5 @@
-//! Asks the kernel where the host sends the packets of containers. A route of cnm that exists can lose against the
-//! routes and rules of another program.
+//! Asks the kernel how it routes the packets of containers, like `ip route get`. Checking that cnm's routes exist is
+//! not enough: another program's routes or policy rules can take precedence.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use model::{Family, Kernel, Link, LinkKind, Netns, OwnerTag};
 
 use super::findings::{Findings, and_others, network_problem};
 
-/// Adds one problem for the containers of a network whose packets take a wrong way.
+/// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
 pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Attachment]) {
     const WHAT: &str = "the host's routes to and from containers";
     if containers.is_empty() {
@@ -58,7 +58,7 @@ struct HostRouting {
     table: RoutingTable,
     links: HashMap<u32, Link>,
     addresses: Vec<(u32, IpNet)>,
-    /// The forwarding of a container's packets could not be examined.
+    /// Whether forwarding could not be checked for some container, because the host has no route to the Internet.
     lacks_way_out: bool,
 }
 
@@ -70,15 +70,16 @@ impl HostRouting {
         Ok(Self { links, addresses, table: RoutingTable::open()?, kernel, lacks_way_out: false })
     }
 
-    /// What is wrong with the way of a container's packets.
+    /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
         let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
             return Ok(None);
         };
         for routed in self.routed_addresses(attachment, &result) {
-            // The host's own packets do not use the table of a VRF.
+            // Skip the host's own packets if the device is in a VRF: they do not use the VRF's routing table.
             if routed.device.master == 0 {
-                // A rule for the sources of the subnet also takes the packets of the gateway.
+                // Also test with the gateway as the source, because a policy rule `from SUBNET` matches the gateway's
+                // packets, too.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) = self.examine_way_in(&routed, Packet { to: routed.address.addr(), from })? {
                         return Ok(Some(error));
@@ -113,7 +114,7 @@ impl HostRouting {
         routed.collect()
     }
 
-    /// Whether a packet to the container leaves by its device.
+    /// Returns a fault if the host does not route a packet for the container through the gateway's device.
     fn examine_way_in(&mut self, routed: &Routed, packet: Packet<'_>) -> Result<Option<Error>, Error> {
         let (subnet, device) = (routed.address.trunc(), &routed.device);
         let what = match self.table.route(packet)? {
@@ -131,13 +132,14 @@ impl HostRouting {
         ))))
     }
 
-    /// Whether the host forwards a packet of the container to the Internet, and the answer back to it.
+    /// Returns a fault if the host does not forward a container's packet to the Internet, or the reply to the
+    /// container.
     fn examine_forwarding(&mut self, routed: &Routed) -> Result<Option<Error>, Error> {
         let (address, device) = (routed.address.addr(), &routed.device);
         let outside = outside_address(Family::of(address));
         let packet = Packet { to: outside, from: Some((address, device.index, &device.name)) };
         let Some(route) = self.table.route(packet)? else {
-            // A host without a way out is not broken.
+            // A missing route is no fault in a VRF, or if the host itself has no route to the Internet.
             if device.master != 0 {
                 return Ok(None);
             }
@@ -160,7 +162,7 @@ impl HostRouting {
                  NetworkInterfaceBlacklist, dhcpcd: denyinterfaces)",
             )));
         }
-        // A router in the network has its own way back.
+        // If the next hop is on the container's own link, replies reach the container without being routed by the host.
         if uplink.index == device.index {
             return Ok(None);
         }
@@ -172,7 +174,7 @@ impl HostRouting {
         Ok(self.table.describe(packet, route, link)?)
     }
 
-    /// Why the kernel has no route for a packet.
+    /// Names the route, policy rule or sysctl because of which the kernel refuses to route a packet.
     fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, Error> {
         if let Some(refusal) = self.table.find_refusal(packet)? {
             return Ok(refusal);
