@@ -100,7 +100,9 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
 
     let mut text =
         format!("{}\n\n{}", style.green("this host is a member of the cluster"), tested_table(&status.hosts, style));
-    status.problems.iter().for_each(|problem| text += &style.problem(&problem.msg, &problem.details));
+    for problem in &status.problems {
+        text += &style.problem(&problem.msg, &problem.details);
+    }
     let problems: Vec<_> = status.problems.iter().map(ProblemJson::from).collect();
     let json = json!({"running": true, "hosts": status.hosts, "problems": problems});
     Ok(Output::new(text, json).with_problems(&status.problems))
@@ -110,7 +112,7 @@ fn list(style: Style) -> Result<Output, Error> {
     let mut status = agent::status()?;
     status.hosts.sort_by_cached_key(|host| sort_key(&host.name));
 
-    let own = [
+    let this_host = [
         format!("{} (this host)", cell(status.name.as_deref().unwrap_or_default())),
         status.address.map(|address| address.ip().to_string()).unwrap_or_default(),
         "running".to_owned(),
@@ -118,13 +120,13 @@ fn list(style: Style) -> Result<Output, Error> {
         list_subnets(&status.subnets),
         status.version.clone().unwrap_or_default(),
     ];
-    let rows = [own].into_iter().chain(status.hosts.iter().map(host_row));
+    let rows = [this_host].into_iter().chain(status.hosts.iter().map(host_row));
     let rows: Vec<_> = rows.map(|row| row.map(|text| fit(text.trim(), usize::MAX))).collect();
     let text = style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "HOST SUBNETS", "VERSION"], &rows);
 
-    let own = json!({"name": status.name, "address": status.address, "alive": true, "down": false, "self": true,
+    let this_host = json!({"name": status.name, "address": status.address, "alive": true, "down": false, "self": true,
         "subnets": status.subnets, "version": status.version});
-    Ok(Output::new(text, [own].into_iter().chain(status.hosts.iter().map(|host| json!(host))).collect()))
+    Ok(Output::new(text, [this_host].into_iter().chain(status.hosts.iter().map(|host| json!(host))).collect()))
 }
 
 fn host_row(host: &Host) -> [String; 6] {
@@ -155,7 +157,8 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
 
 /// Removes hosts from the cluster. If one host cannot be removed, continues with the next host.
 fn remove(hosts: &[String]) -> Output {
-    let (mut removed, mut errors) = (Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut errors = Vec::new();
     for host in hosts {
         match membership::remove(host) {
             Ok(host) => removed.push(host),

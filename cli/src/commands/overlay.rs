@@ -24,7 +24,7 @@ fn text(status: &Status, style: Style) -> String {
     }
 
     let endpoints =
-        status.networks.iter().flat_map(|network| network.endpoints.iter().map(|one| endpoint_row(one, network)));
+        status.networks.iter().flat_map(|network| network.endpoints.iter().map(|entry| endpoint_row(entry, network)));
     let endpoints: Vec<_> = endpoints.collect();
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
     let ports = port_rows(status);
@@ -56,10 +56,10 @@ fn host_row(host: &Host) -> [String; 7] {
     ]
 }
 
-fn endpoint_row(one: &Endpoint, network: &Network) -> [String; 5] {
-    let container = if one.endpoint.names.is_empty() { "(gateway)" } else { one.endpoint.short_name() };
-    let addresses: Vec<String> = one.endpoint.addresses.iter().map(ToString::to_string).collect();
-    [&network.definition.name, container, &addresses.join(", "), &one.mac, &one.host].map(cell)
+fn endpoint_row(entry: &Endpoint, network: &Network) -> [String; 5] {
+    let container = if entry.endpoint.names.is_empty() { "(gateway)" } else { entry.endpoint.short_name() };
+    let addresses: Vec<String> = entry.endpoint.addresses.iter().map(ToString::to_string).collect();
+    [&network.definition.name, container, &addresses.join(", "), &entry.mac, &entry.host].map(cell)
 }
 
 #[cfg(test)]

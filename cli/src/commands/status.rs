@@ -30,8 +30,9 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
-    tables
-        .extend(report.stale_rules.iter().map(|users| format!("`cnm repair` deletes stale firewall rules: {users}\n")));
+    if let Some(owners) = &report.stale_rules {
+        tables.push(format!("`cnm repair` deletes stale firewall rules: {owners}\n"));
+    }
 
     let has_problems = !report.findings.problems.is_empty();
     let mut text =
@@ -88,9 +89,14 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
 
 /// Formats the lines `examined:` and `not examined:`.
 fn scope_text(findings: &Findings, style: Style) -> String {
-    let examined = (!findings.examined.is_empty()).then(|| ("examined:", findings.examined.join("; ")));
-    let lines = examined.into_iter().chain(findings.not_examined.iter().map(|what| ("not examined:", what.clone())));
-    lines.map(|(label, what)| format!("{} {}\n", style.dim(label), escape_control_characters(&what))).collect()
+    let mut text = String::new();
+    if !findings.examined.is_empty() {
+        text += &format!("{} {}\n", style.dim("examined:"), escape_control_characters(&findings.examined.join("; ")));
+    }
+    for subject in &findings.not_examined {
+        text += &format!("{} {}\n", style.dim("not examined:"), escape_control_characters(subject));
+    }
+    text
 }
 
 fn findings_text(findings: &Findings, style: Style) -> String {

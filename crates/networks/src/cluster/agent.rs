@@ -24,10 +24,10 @@ pub const PROGRAM: &str = "overlay-agent";
 pub fn ask<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     let response = plugin::ask_overlay_agent(&json!(request).to_string())
         .map_err(|error| Error::new(Code::NotAvailable, format!("overlay-agent does not answer: {error}")))?;
-    let response: Value = serde_json::from_str(&response).map_err(invalid)?;
+    let response: Value = serde_json::from_str(&response).map_err(invalid_response)?;
     match serde_json::from_value::<ProblemJson>(response["error"].clone()).map(Problem::from) {
         Ok(Problem { msg, details, .. }) => Err(Error::config(msg).with_details(details)),
-        Err(_) => serde_json::from_value(response).map_err(invalid),
+        Err(_) => serde_json::from_value(response).map_err(invalid_response),
     }
 }
 
@@ -67,10 +67,10 @@ fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
             "details": "restart it with: systemctl restart overlay-agent; containers stay connected",
         }));
     }
-    Ok((serde_json::from_value(json.clone()).map_err(invalid)?, json))
+    Ok((serde_json::from_value(json.clone()).map_err(invalid_response)?, json))
 }
 
-fn invalid(error: serde_json::Error) -> Error {
+fn invalid_response(error: serde_json::Error) -> Error {
     Error::new(Code::Decoding, format!("the answer of overlay-agent is invalid: {error}"))
         .with_details("install the same version of overlay-agent and cnm")
 }
@@ -96,7 +96,10 @@ pub(crate) fn diagnose() -> String {
 
 /// Returns the last log line of a failed systemd unit, or else the unit's `Result`. `None` if the unit has not failed.
 pub(crate) fn failure_in_journal(unit: &str) -> Option<String> {
-    let result = has_systemd().then(|| programs::systemctl(&["show", "--property=Result", "--value", unit]).ok())??;
+    if !has_systemd() {
+        return None;
+    }
+    let result = programs::systemctl(&["show", "--property=Result", "--value", unit]).ok()?;
     if matches!(result.trim(), "" | "success") {
         return None;
     }
@@ -109,16 +112,20 @@ pub(crate) fn failure_in_journal(unit: &str) -> Option<String> {
 
 /// Finds the agent's binary in the directory of the running program, or else in `PATH`.
 pub(crate) fn find_program() -> Result<PathBuf, Error> {
-    let beside = env::current_exe().map(|path| path.with_file_name(PROGRAM)).ok().filter(|path| path.is_file());
-    Ok(beside.map_or_else(|| programs::find(PROGRAM, "cnm"), Ok)?)
+    if let Ok(path) = env::current_exe().map(|path| path.with_file_name(PROGRAM))
+        && path.is_file()
+    {
+        return Ok(path);
+    }
+    Ok(programs::find(PROGRAM, "cnm")?)
 }
 
 /// Runs the agent's binary with a one-shot flag such as `--check`, and returns its output. On failure, the error
 /// contains its stderr.
 pub(crate) fn run(arguments: &[&str]) -> Result<String, Error> {
     let program = find_program()?;
-    let output = process::run(&Call { arguments, ..Call::new(&program) })
-        .map_err(|error| Error::new(Code::Io, format!("cannot run {}: {error}", program.display())))?;
+    let output =
+        process::run(&Call { arguments, ..Call::new(&program) }).map_err(|error| Error::io("run", &program, error))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use agent_protocol::token::Token;
 use agent_protocol::{AGENT_PORT, CONFIG_FILE};
-use cni::{Code, Error};
+use cni::Error;
 use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -32,8 +32,7 @@ pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
 
 /// Adds the seeds that the configuration lacks. The rest of the file stays as it is.
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
-    let text = system::text::read(CONFIG_FILE)
-        .map_err(|error| Error::new(Code::Io, format!("cannot read {CONFIG_FILE}: {error}")))?;
+    let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
     let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("{CONFIG_FILE} is not plain TOML")))?;
     if new == text { Ok(()) } else { write(&new) }
 }
@@ -65,7 +64,9 @@ pub(super) fn has_claim_with_options(network: &str) -> bool {
 /// Deletes the file with this host's claim in a network. The agent notices the deletion, and releases the host subnets.
 pub(super) fn delete_claim(network: &str) {
     // Ignore errors: a claim that cannot be deleted expires later.
-    claims().filter(|(_, name)| name == network).for_each(|(path, _)| drop(fs::remove_file(path)));
+    for (path, _) in claims().filter(|(_, name)| name == network) {
+        let _ = fs::remove_file(path);
+    }
 }
 
 /// Returns the state file and the network name of each of this host's claims.
@@ -101,16 +102,16 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
 ///
 /// New seeds are appended, because the route to the first seed selects this host's address.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
-    let Some(old) = toml::from_str::<Configuration>(text).ok()?.seeds else {
+    let Some(old_seeds) = toml::from_str::<Configuration>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));
     };
-    let mut all = old.get_ref().as_array().cloned().unwrap_or_else(|| vec![old.get_ref().clone()]);
-    let missing: Vec<Value> = seeds.iter().map(|seed| json!(seed)).filter(|seed| !all.contains(seed)).collect();
+    let mut all_seeds = old_seeds.get_ref().as_array().cloned().unwrap_or_else(|| vec![old_seeds.get_ref().clone()]);
+    let missing: Vec<Value> = seeds.iter().map(|seed| json!(seed)).filter(|seed| !all_seeds.contains(seed)).collect();
 
     let mut text = text.to_owned();
     if !missing.is_empty() {
-        all.extend(missing);
-        text.replace_range(old.span(), &json!(all).to_string());
+        all_seeds.extend(missing);
+        text.replace_range(old_seeds.span(), &json!(all_seeds).to_string());
     }
     Some(text)
 }
@@ -119,7 +120,7 @@ fn write(text: &str) -> Result<(), Error> {
     // The file may be a symlink that another program manages, so replace the symlink's target.
     let path = fs::canonicalize(CONFIG_FILE).unwrap_or_else(|_| Path::new(CONFIG_FILE).to_owned());
     file::replace(&path, &path.with_extension("new"), text.as_bytes(), Access::Private, Durability::Synced)
-        .map_err(|error| Error::new(Code::Io, format!("cannot write {CONFIG_FILE}: {error}")))
+        .map_err(|error| Error::io("write", CONFIG_FILE, error))
 }
 
 #[cfg(test)]

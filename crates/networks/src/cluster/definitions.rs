@@ -24,7 +24,7 @@ pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 
 /// The agent's response to `Find`, `Define` and `Forget`.
 #[derive(Deserialize)]
-struct Answer {
+struct NetworkResponse {
     network: Option<OverlayDefinition>,
     /// Whether this host must create the network with exactly the cluster's definition.
     #[serde(default)]
@@ -32,7 +32,7 @@ struct Answer {
 }
 
 #[derive(Deserialize)]
-struct List {
+struct NetworksResponse {
     networks: Vec<OverlayDefinition>,
 }
 
@@ -49,12 +49,12 @@ pub fn inherit_options(new: &mut NewNetwork) {
 
 /// Returns the cluster's definition of a network. `None` if no host has the network, or if the agent is not running.
 pub(crate) fn find(name: &str) -> Option<OverlayDefinition> {
-    agent::ask::<Answer>(&Request::Find { name: name.to_owned() }).ok()?.network
+    agent::ask::<NetworkResponse>(&Request::Find { name: name.to_owned() }).ok()?.network
 }
 
 /// Returns the definitions of the other hosts' overlays. The list is empty if the agent is not running.
 pub(crate) fn list() -> Vec<OverlayDefinition> {
-    agent::ask::<List>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
+    agent::ask::<NetworksResponse>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
 }
 
 /// Compares a new network with the cluster's overlays. Overlapping subnets of an overlay with another name only cause a
@@ -65,7 +65,8 @@ pub(crate) fn list() -> Vec<OverlayDefinition> {
 pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if let Some(new) = definition(network)
-        && let Ok(Answer { network: Some(current), binding: true }) = agent::ask(&Request::Find { name: name.clone() })
+        && let Ok(NetworkResponse { network: Some(current), binding: true }) =
+            agent::ask(&Request::Find { name: name.clone() })
         && let Some(Difference { setting, here, there }) = with_prefixes(new).difference(&with_prefixes(current))
     {
         return Err(Error::config(format!(
@@ -76,9 +77,9 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
         )));
     }
 
-    let own = network.ip_subnets();
+    let new_subnets = network.ip_subnets();
     for other in list().iter().filter(|other| other.name != *name) {
-        let overlaps = |subnet: &&IpNet| own.iter().any(|own| own.contains(*subnet) || subnet.contains(own));
+        let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
                 "other hosts have the overlay {} with {subnet}, so a host can join only one of the two networks",
@@ -91,7 +92,10 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 
 /// Fills in the default `hostPrefix` of each subnet. A definition whose options are unknown stays unchanged.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
-    for subnet in network.subnets.iter().filter(|_| network.options.is_some()) {
+    if network.options.is_none() {
+        return network;
+    }
+    for subnet in &network.subnets {
         network.host_prefixes.entry(*subnet).or_insert_with(|| default_host_prefix(*subnet));
     }
     network
@@ -101,13 +105,13 @@ fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
 /// may still have the network.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
-    let answer = agent::ask::<Answer>(&Request::Forget { name: name.to_owned() });
-    if answer.is_err() && agent_files::remembers_hosts() {
+    let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
+    if response.is_err() && agent_files::remembers_hosts() {
         runtime.note(format!(
             "the other hosts keep the definition; when overlay-agent runs, repeat: cnm network rm {name}"
         ));
     }
-    answer.map_or(true, |answer| answer.network.is_some())
+    response.map_or(true, |response| response.network.is_some())
 }
 
 /// Whether this host has claimed host subnets in a network. A claim can outlive the network's configuration file.
@@ -153,23 +157,41 @@ pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
         new.labels = flags.labels.into_iter().chain(std::mem::take(&mut new.labels)).collect();
     }
 
-    let mut set = |name: &str, value: Option<String>| {
-        // An option of a newer version is unknown.
-        let is_missing = names_of(Driver::Overlay, name)
-            .is_some_and(|names| names.iter().all(|name| !new.options.contains_key(*name)));
-        new.options.extend(value.filter(|_| is_missing).map(|value| (name.to_owned(), value)));
-    };
-    set("vni", Some(network.vni).filter(|vni| *vni != derived_vni(&network.name)).map(|vni| vni.to_string()));
-    set("port", Some(network.port).filter(|port| *port != VXLAN_PORT).map(|port| port.to_string()));
-    set("mtu", network.mtu.map(|mtu| mtu.to_string()));
-    set("encrypted", network.encrypted.then(|| true.to_string()));
-    set("ingress", network.ingress.then(|| true.to_string()));
-    options.into_iter().flatten().for_each(|(name, value)| set(&name, Some(value)));
-    if new.subnets.iter().all(|new| network.subnets.contains(&new.subnet)) {
-        set("hostPrefix", prefix.map(|(_, prefix)| prefix.to_string()));
+    if network.vni != derived_vni(&network.name) {
+        set_missing_option(new, "vni", network.vni.to_string());
+    }
+    if network.port != VXLAN_PORT {
+        set_missing_option(new, "port", network.port.to_string());
+    }
+    if let Some(mtu) = network.mtu {
+        set_missing_option(new, "mtu", mtu.to_string());
+    }
+    if network.encrypted {
+        set_missing_option(new, "encrypted", "true".to_owned());
+    }
+    if network.ingress {
+        set_missing_option(new, "ingress", "true".to_owned());
+    }
+    for (name, value) in options.unwrap_or_default() {
+        set_missing_option(new, &name, value);
+    }
+
+    if let Some((_, prefix)) = prefix
+        && new.subnets.iter().all(|new| network.subnets.contains(&new.subnet))
+    {
+        set_missing_option(new, "hostPrefix", prefix.to_string());
     }
     if new.subnets.is_empty() {
         new.subnets = network.subnets.into_iter().map(NewSubnet::from).collect();
+    }
+}
+
+/// Sets an overlay option, unless it is already set under any of its names. Skips unknown options, which a host with a
+/// newer version may advertise.
+fn set_missing_option(new: &mut NewNetwork, name: &str, value: String) {
+    let Some(aliases) = names_of(Driver::Overlay, name) else { return };
+    if aliases.iter().all(|alias| !new.options.contains_key(*alias)) {
+        new.options.insert(name.to_owned(), value);
     }
 }
 
@@ -186,19 +208,22 @@ pub fn define(network: &NetworkConfig) {
 
 /// Advertises a network that this host had before its agent was started.
 pub(crate) fn define_existing(network: &NetworkConfig) {
-    if let Some(shared) = definition(network) {
-        send(network, shared);
+    if let Some(overlay) = definition(network) {
+        send(network, overlay);
     }
 }
 
-fn send(network: &NetworkConfig, shared: OverlayDefinition) {
+fn send(network: &NetworkConfig, overlay: OverlayDefinition) {
     // Ignore errors: if the agent is not running, the other hosts learn of the network when its first container starts.
-    let _ = agent::ask::<Answer>(&Request::Define(OverlayDefinition { creator: creator(network, &shared), ..shared }));
+    let _ = agent::ask::<NetworkResponse>(&Request::Define(OverlayDefinition {
+        creator: creator(network, &overlay),
+        ..overlay
+    }));
 }
 
 /// Returns the program and the flags that created a network. `None` if another host could not recreate the network from
 /// those flags.
-fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creator> {
+fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creator> {
     match network.metadata.origin {
         Origin::Podman => return Some(Creator::Podman),
         Origin::Docker => return Some(Creator::Docker),
@@ -217,7 +242,7 @@ fn creator(network: &NetworkConfig, shared: &OverlayDefinition) -> Option<Creato
     // The file may have been edited, or created with host-specific flags such as `--ip-range`. The metadata records
     // neither, so generate the configuration that another host would get, and compare the plugins.
     let copy =
-        to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..shared.clone() }).conflist().ok()?;
+        to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() }).conflist().ok()?;
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }

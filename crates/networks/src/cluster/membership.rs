@@ -99,10 +99,10 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
         return start(runtime);
     }
 
-    let own = self::token()?;
-    let has_key = own.keys == token.keys || own.keys.iter().any(|key| token.keys.contains(key));
-    if is_unanswered_join(&own)? {
-        replace_configuration(runtime, &own, token)?;
+    let current_token = self::token()?;
+    let has_key = current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
+    if is_unanswered_join(&current_token)? {
+        replace_configuration(runtime, &current_token, token)?;
         return start(runtime);
     } else if !has_key {
         return Err(already_member("it has another key than the token"));
@@ -119,9 +119,9 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
 }
 
 /// Replaces the configuration of `current_token` with the settings of `token`, and reloads or stops a running agent.
-fn replace_configuration(runtime: &Runtime, own: &Token, token: &Token) -> Result<(), Error> {
-    let has_same_seeds = agent_files::seeds_if_unedited(own).as_ref() == Some(&token.seeds);
-    if has_same_seeds && (own.port, &own.keys) == (token.port, &token.keys) {
+fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token) -> Result<(), Error> {
+    let has_same_seeds = agent_files::seeds_if_unedited(current_token).as_ref() == Some(&token.seeds);
+    if has_same_seeds && (current_token.port, &current_token.keys) == (token.port, &token.keys) {
         return Ok(());
     }
     agent_files::write_configuration(token)?;
@@ -131,7 +131,7 @@ fn replace_configuration(runtime: &Runtime, own: &Token, token: &Token) -> Resul
         let _ = systemctl(&["stop", agent::PROGRAM]);
     }
     // A reload cannot change the agent's UDP port, so stop the agent if the port differs.
-    signal_agent(if own.port == token.port { Signal::SIGHUP } else { Signal::SIGTERM })
+    signal_agent(if current_token.port == token.port { Signal::SIGHUP } else { Signal::SIGTERM })
 }
 
 /// Sends a signal to the agent, if it is running. After SIGTERM, waits until the agent has exited.
@@ -151,14 +151,23 @@ fn reaches_a_seed(token: &Token) -> Result<bool, Error> {
 }
 
 fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
-    addresses.iter().try_fold(true, |all, address| Ok(all && linux::is_own_address(*address)?))
+    for address in addresses {
+        if !linux::is_own_address(*address)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Whether [`join`] has written the configuration with this token, and no other host has ever answered.
-fn is_unanswered_join(own: &Token) -> Result<bool, Error> {
+fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
-    let Some(seeds) = agent_files::seeds_if_unedited(own).filter(|_| !has_contact) else { return Ok(false) };
+    if has_contact {
+        return Ok(false);
+    }
+
+    let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
     // COMPAT(0.2.0): that version's `init` writes the same file as `join`, but lists no other host as a seed.
     Ok(!are_own_addresses(&seeds)?)
 }
@@ -196,8 +205,8 @@ pub fn token() -> Result<Token, Error> {
     // List only hosts of this host's IP family: a host behind NAT is known by its IPv6 address inside the WireGuard
     // tunnels, which a new host cannot reach.
     let is_ipv4 = token.seeds[0].is_ipv4();
-    let others = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
-    token.seeds.extend(others.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
+    let other_hosts = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
+    token.seeds.extend(other_hosts.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
     Ok(token)
 }
 
@@ -224,13 +233,12 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
             .map_err(|error| Error::new(Code::Io, format!("cannot end overlay-agent: {error}")))?;
     }
 
-    let failed = |path: &str, error| Error::new(Code::Io, format!("cannot delete {path}: {error}"));
-    for directory in
-        [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().filter(|path| Path::new(path).exists())
-    {
-        fs::remove_dir_all(directory).map_err(|error| failed(directory, error))?;
+    for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY] {
+        if Path::new(directory).exists() {
+            fs::remove_dir_all(directory).map_err(|error| Error::io("delete", directory, error))?;
+        }
     }
-    file::remove(Path::new(CONFIG_FILE)).map_err(|error| failed(CONFIG_FILE, error))?;
+    file::remove(Path::new(CONFIG_FILE)).map_err(|error| Error::io("delete", CONFIG_FILE, error))?;
     Ok(removed)
 }
 

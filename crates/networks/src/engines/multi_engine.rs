@@ -20,7 +20,7 @@ use crate::store;
 /// Returns the configurations of all networks. An overlay that several engines share appears once for each engine.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let (content, mut hidden) = store::read_with_hidden(runtime)?;
-    hidden.retain(|network| content.networks.iter().any(|first| is_same(first, network)));
+    hidden.retain(|network| content.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([content.networks, hidden].concat())
 }
 
@@ -29,9 +29,9 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
     if definition(network).is_none() {
         return Ok(None);
     }
-    let all = descriptions(runtime)?;
-    let mut others = all.iter().filter(|other| other.metadata.origin != network.metadata.origin);
-    Ok(others.find(|other| is_same(other, network)).map(|other| match other.metadata.origin {
+    let networks = descriptions(runtime)?;
+    let mut of_other_engines = networks.iter().filter(|other| other.metadata.origin != network.metadata.origin);
+    Ok(of_other_engines.find(|other| is_same_overlay(other, network)).map(|other| match other.metadata.origin {
         Origin::Podman => "podman",
         Origin::Docker => "Docker",
         Origin::Cnm | Origin::Other => "cnm",
@@ -57,12 +57,15 @@ pub fn inherit_options<'a>(
         definitions::inherit_options(new);
         return Ok(None);
     };
-    let shared = definition(existing).filter(|_| new.driver == Driver::Overlay && is_joinable(existing, engine));
-    let shared = shared.ok_or_else(|| store::name_in_use(existing))?;
+    if new.driver != Driver::Overlay || !is_joinable(existing, engine) {
+        return Err(store::name_in_use(existing));
+    }
+
+    let overlay = definition(existing).ok_or_else(|| store::name_in_use(existing))?;
     for (name, value) in &existing.metadata.options {
         new.options.entry(name.clone()).or_insert_with(|| value.clone());
     }
-    definitions::complete(new, shared);
+    definitions::complete(new, overlay);
     Ok(Some(existing))
 }
 
@@ -88,7 +91,7 @@ fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Erro
     Ok(keys)
 }
 
-fn is_same(first: &NetworkConfig, second: &NetworkConfig) -> bool {
+fn is_same_overlay(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.name == second.name
         && definition(first).zip(definition(second)).is_some_and(|(first, second)| first.difference(&second).is_none())
 }

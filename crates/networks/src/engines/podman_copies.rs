@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::runtime::{Runtime, is_rootless_podman};
@@ -34,15 +34,20 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 
 /// Returns the saved copies whose network is missing from `overlays`, or was recreated with another definition.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    let files = fs::read_dir(DIRECTORY).into_iter().flatten().flatten().map(|entry| entry.path());
-    let read = |file: PathBuf| {
-        let copy = NetworkConfig::from_saved(&fs::read(&file).ok()?, &runtime.config_dir).ok()?;
-        Some(NetworkConfig { file, ..copy })
-    };
-    let is_current = |copy: &NetworkConfig| {
-        overlays.iter().any(|network| definitions::definition(network) == definitions::definition(copy))
-    };
-    files.filter(|_| !is_rootless_podman()).filter_map(read).filter(|copy| !is_current(copy)).collect()
+    if is_rootless_podman() {
+        return Vec::new();
+    }
+
+    let mut copies = Vec::new();
+    for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
+        let file = entry.path();
+        let Ok(bytes) = fs::read(&file) else { continue };
+        let Ok(copy) = NetworkConfig::from_saved(&bytes, &runtime.config_dir) else { continue };
+        if overlays.iter().all(|network| definitions::definition(network) != definitions::definition(&copy)) {
+            copies.push(NetworkConfig { file, ..copy });
+        }
+    }
+    copies
 }
 
 /// Whether the copy of a network exists and is up to date.
@@ -60,5 +65,5 @@ pub fn save(network: &NetworkConfig) -> Result<(), Error> {
     // directory, so that it is never read as a copy.
     let temporary = Path::new(DIRECTORY).with_extension("new");
     file::replace(&path, &temporary, &network.bytes, Access::Public, Durability::Synced)
-        .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))
+        .map_err(|error| Error::io("write", &path, error))
 }

@@ -29,12 +29,13 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     }
 
     for host in status.hosts.iter().filter(|host| !host.alive) {
-        let shared = Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
-        let with_containers = shared.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
-        if coverage == Coverage::WholeHost || !shared.is_empty() {
-            let network = with_containers.or(shared.first()).map(|(_, name)| (*name).clone());
+        let common_overlays =
+            Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
+        let with_containers = common_overlays.iter().find(|(vni, _)| !host.idle_networks.contains(vni));
+        if coverage == Coverage::WholeHost || !common_overlays.is_empty() {
+            let network = with_containers.or(common_overlays.first()).map(|(_, name)| (*name).clone());
             let severity = if with_containers.is_some() { Severity::Error } else { Severity::Warning };
-            findings.add(Problem { network, severity, ..absence(host) });
+            findings.add(Problem { network, severity, ..unreachable_host_problem(host) });
         }
     }
 
@@ -49,12 +50,12 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     }
 }
 
-fn absence(Host { name, down, address, .. }: &Host) -> Problem {
+fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
-        let remove = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
+        let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
         Problem::error(
             format!("{name} is down"),
-            format!("start it; if it does not return, run: cnm cluster rm {remove}"),
+            format!("start it; if it does not return, run: cnm cluster rm {argument}"),
         )
     } else {
         let msg = format!("the agent of {name} is unreachable, so changes of containers are not passed on");

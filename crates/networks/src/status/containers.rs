@@ -9,82 +9,99 @@ use libcni::endpoint::{Locator, NetnsState};
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use linux::Linux;
+use system::message::and_more;
 
-use super::findings::{Findings, and_others, network_problem};
+use super::findings::{Findings, network_problem};
 use super::{ignored_keys, routes};
 use crate::held_ports::{self, HeldPort};
 use crate::repair::{Outcome, repair_attachments};
 
 /// Checks the running containers of one network. Returns the number of containers that could not be checked.
-pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str, all: &[Attachment]) -> usize {
+pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str, attachments: &[Attachment]) -> usize {
     let locator = Locator::default();
     let mut running = Vec::new();
-    let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
+    let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
     // Skip attachments without a cached result: their ADD has not finished.
-    for attachment in all.iter().filter(|attachment| attachment.network == network && attachment.result.is_some()) {
+    for attachment in
+        attachments.iter().filter(|attachment| attachment.network == network && attachment.result.is_some())
+    {
         match locator.netns_state(attachment) {
             NetnsState::Exists => running.push(attachment.clone()),
-            NetnsState::Unknown => *reasons.entry("its network namespace is unknown".into()).or_default() += 1,
+            NetnsState::Unknown => {
+                *unchecked_by_reason.entry("its network namespace is unknown".into()).or_default() += 1
+            }
             NetnsState::Deleted => {}
         }
     }
 
-    let (mut broken, mut others) = (Vec::new(), Vec::new());
-    for (attachment, outcome) in running.iter().zip(repair_attachments(runtime, &running, all, RepairMode::DryRun)) {
+    let mut broken = Vec::new();
+    let mut not_broken = Vec::new();
+    for (attachment, outcome) in
+        running.iter().zip(repair_attachments(runtime, &running, attachments, RepairMode::DryRun))
+    {
         match outcome {
             Outcome::Repaired(errors) | Outcome::Failed(errors) => {
                 broken.extend(errors.into_iter().next().map(|error| (attachment, error)));
             }
             Outcome::NotChecked(reason) => {
-                *reasons.entry(reason).or_default() += 1;
-                others.push(attachment);
+                *unchecked_by_reason.entry(reason).or_default() += 1;
+                not_broken.push(attachment);
             }
-            Outcome::Intact => others.push(attachment),
+            Outcome::Intact => not_broken.push(attachment),
             Outcome::Disconnected => {}
         }
     }
 
     if let Some((attachment, error)) = broken.first() {
-        let msg = format!("{}{} may be cut off: {}", describe(attachment), and_others(broken.len()), error.msg);
+        let msg = format!("{}{} may be cut off: {}", describe(attachment), and_more(broken.len() - 1), error.msg);
         let advice = format!("restore it with `cnm repair {network}`; `--dry-run` lists all differences");
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
-    let unchecked = reasons.values().sum();
-    if broken.len() + others.len() > unchecked {
+    let unchecked = unchecked_by_reason.values().sum();
+    if broken.len() + not_broken.len() > unchecked {
         findings.note("the links, addresses and firewall rules of containers", Ok(()));
     }
-    for (reason, count) in reasons {
+    for (reason, count) in unchecked_by_reason {
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
     ignored_keys::examine_containers(findings, runtime, &running);
-    routes::examine(findings, network, &others);
+    routes::examine(findings, network, &not_broken);
     unchecked
 }
 
 /// Reports the host ports that two containers publish. `only_network` limits the report to one network.
-pub(super) fn examine_ports(findings: &mut Findings, runtime: &Runtime, all: &[Attachment], only: Option<&str>) {
-    const WHAT: &str = "ports that two containers publish";
-    let held = match held_ports::list(runtime, all) {
+pub(super) fn examine_ports(
+    findings: &mut Findings,
+    runtime: &Runtime,
+    attachments: &[Attachment],
+    only_network: Option<&str>,
+) {
+    const SUBJECT: &str = "ports that two containers publish";
+    let held = match held_ports::list(runtime, attachments) {
         Ok(held) if held.is_empty() => return,
         Ok(held) => held,
-        Err(error) => return findings.note(WHAT, Err(error)),
+        Err(error) => return findings.note(SUBJECT, Err(error)),
     };
-    let examined = examine_ended_holders(findings, runtime, all, &held, only);
-    findings.note(WHAT, examined);
+    let examined = examine_ended_holders(findings, runtime, attachments, &held, only_network);
+    findings.note(SUBJECT, examined);
 
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
-    for one in &held {
-        let key = (one.port.port, one.port.protocol, one.port.target.0.is_ipv6());
-        by_port.entry(key).or_default().push(one);
+    for held_port in &held {
+        let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.0.is_ipv6());
+        by_port.entry(key).or_default().push(held_port);
     }
     let mut reported = BTreeSet::new();
     for ((port, protocol, _), holders) in by_port {
-        for (one, other) in holders.iter().flat_map(|one| holders.iter().map(move |other| (one, other))) {
-            let (first, second) = (one.holder, other.holder);
-            let concerned = [second, first].into_iter().find(|one| only.is_none_or(|name| one.network == name));
+        for (held_port, other_port) in
+            holders.iter().flat_map(|held_port| holders.iter().map(move |other_port| (held_port, other_port)))
+        {
+            let first = held_port.holder;
+            let second = other_port.holder;
+            let concerned =
+                [second, first].into_iter().find(|holder| only_network.is_none_or(|name| holder.network == name));
             if first.container_id < second.container_id
-                && one.is_at(other.port.host)
+                && held_port.is_at(other_port.port.host)
                 && let Some(Attachment { network, .. }) = concerned
                 && reported.insert((&first.container_id, &second.container_id))
             {
@@ -105,29 +122,32 @@ pub(super) fn examine_ports(findings: &mut Findings, runtime: &Runtime, all: &[A
 fn examine_ended_holders(
     findings: &mut Findings,
     runtime: &Runtime,
-    all: &[Attachment],
+    attachments: &[Attachment],
     held: &[HeldPort<'_>],
-    only: Option<&str>,
+    only_network: Option<&str>,
 ) -> Result<(), Error> {
     let mut reported = BTreeSet::new();
-    for ended in held_ports::list_of(runtime, all, NetnsState::Deleted)? {
-        let (port, protocol, target) = (ended.port.port, ended.port.protocol, ended.port.target.0);
+    for ended in held_ports::list_of(runtime, attachments, NetnsState::Deleted)? {
+        let port = ended.port.port;
+        let protocol = ended.port.protocol;
+        let (target, _) = ended.port.target;
         // If a running container has reused the exited container's address, the port's rules may belong to the running
         // container.
-        if held.iter().any(|one| one.port.target.0 == target) {
+        if held.iter().any(|held_port| held_port.port.target.0 == target) {
             continue;
         }
-        let waits = |one: &&HeldPort<'_>| {
-            (one.port.port, one.port.protocol) == (port, protocol)
-                && one.is_at(ended.port.host)
-                && only.is_none_or(|name| one.holder.network == name)
-                && runtime.cache.saved_at(ended.holder) < runtime.cache.saved_at(one.holder)
+        let waits = |held_port: &&HeldPort<'_>| {
+            (held_port.port.port, held_port.port.protocol) == (port, protocol)
+                && held_port.is_at(ended.port.host)
+                && only_network.is_none_or(|name| held_port.holder.network == name)
+                && runtime.cache.saved_at(ended.holder) < runtime.cache.saved_at(held_port.holder)
         };
         if let Some(HeldPort { holder, .. }) = held.iter().find(waits)
             && reported.insert(&holder.container_id)
         {
             let advice = format!("remove what is left of it: cnm prune {}", ended.holder.network);
-            let (waiting, ended) = (describe(holder), describe(ended.holder));
+            let waiting = describe(holder);
+            let ended = describe(ended.holder);
             let error =
                 Error::config(format!("{waiting} waits for port {port}/{protocol} of {ended}, which has ended"));
             findings.add(network_problem(&holder.network, error.with_details(advice)));
@@ -138,18 +158,22 @@ fn examine_ended_holders(
 
 /// Lists as "not examined" the containers that cnm's plugins have connected, but that have no cached result.
 /// `only_network` limits the list to one network.
-pub(super) fn note_unsaved(findings: &mut Findings, all: &[Attachment], only: Option<&str>) {
-    let connected =
-        Linux::open(None).map_err(Error::from).and_then(|mut host| lifecycle::connected_endpoints(&mut host, only));
+pub(super) fn note_unsaved(findings: &mut Findings, attachments: &[Attachment], only_network: Option<&str>) {
+    let connected = Linux::open(None)
+        .map_err(Error::from)
+        .and_then(|mut host| lifecycle::connected_endpoints(&mut host, only_network));
     let mut connected = match connected {
         Ok(connected) => connected,
         Err(error) => return findings.note("containers without a saved result", Err(error)),
     };
-    let saved = BTreeSet::from_iter(all.iter().map(|attachment| (&attachment.container_id, &attachment.ifname)));
+    let saved =
+        BTreeSet::from_iter(attachments.iter().map(|attachment| (&attachment.container_id, &attachment.ifname)));
     connected.retain(|owner| !saved.contains(&(&owner.container, &owner.ifname)));
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    connected.iter().for_each(|owner| *counts.entry(&owner.network).or_default() += 1);
+    for owner in &connected {
+        *counts.entry(&owner.network).or_default() += 1;
+    }
     for (network, count) in counts {
         let containers = if count == 1 { "container has" } else { "containers have" };
         findings

@@ -69,11 +69,6 @@ impl Findings {
     }
 }
 
-/// The end of a phrase that names the first of `count` things: nothing, or ` and 2 more`.
-pub(super) fn and_others(count: usize) -> String {
-    if count > 1 { format!(" and {} more", count - 1) } else { String::new() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,8 +12,9 @@ use libcni::plugin_chain::network_of;
 use libcni::plugin_choice::has_foreign_link;
 use libcni::runtime::Runtime;
 use problem::{Problem, Severity};
+use system::message::and_more;
 
-use super::findings::{Findings, and_others, network_problem};
+use super::findings::{Findings, network_problem};
 
 /// Reports the keys of a network that would be ignored because a container runtime finds another project's plugin first
 /// in `CNI_PATH`.
@@ -54,7 +55,7 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
     let msg = format!(
         "{}{} {verb} not isolated: another project's plugin {} has ignored {}",
         describe(attachment),
-        and_others(exposed.len()),
+        and_more(exposed.len() - 1),
         keys[0].plugin,
         own_keys::join_names(keys)
     );

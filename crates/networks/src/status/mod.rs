@@ -42,9 +42,9 @@ use crate::store::conflist::is_for_pods;
 use crate::{cni_status, store};
 
 /// The subjects that `cnm status` can never check. They are listed under "not examined".
-const OUT_OF_REACH: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
+const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
 /// How the check with CNI's STATUS is listed under "examined" and "not examined".
-const NEXT_START: &str = "that containers can be started";
+const STATUS_SUBJECT: &str = "that containers can be started";
 
 /// The state of one network on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -85,16 +85,14 @@ pub struct Report {
 /// Checks the daemons, all networks, the firewall and the other hosts of the cluster. Needs root.
 pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let content = store::read_networks(runtime)?;
-    let (mut networks, attachments) = (content.networks, runtime.attachments()?);
+    let mut networks = content.networks;
+    let attachments = runtime.attachments()?;
     store::results::add_networks(runtime, &mut networks, &attachments);
     networks.retain(|network| !network.is_built_in() || attached_to(&attachments, &network.name).next().is_some());
+
     let mut report = Report::default();
     for (file, reason) in content.invalid_files {
-        let text = String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()).into_owned();
-        let is_its_file =
-            |network: &NetworkConfig| network.is_from_cached_result && text.contains(&format!("{:?}", network.name));
-        let is_used = is_for_pods(&runtime.config_dir, &file) || networks.iter().any(is_its_file);
-        let severity = if is_used { Severity::Error } else { Severity::Warning };
+        let severity = invalid_file_severity(runtime, &file, &networks);
         let msg = format!("{} cannot be used: {reason}", file.display());
         report.findings.add(Problem::new(severity, msg, "correct or delete it"));
     }
@@ -110,6 +108,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
     containers::examine_ports(findings, runtime, &attachments, None);
+
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
@@ -122,17 +121,29 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         }
         let unchecked = containers::examine(findings, runtime, name, &attachments);
 
-        let (ready, containers) =
-            (can_start && !findings.has_problem_in(name), attached_to(&attachments, name).count());
-        let (name, driver) = (name.clone(), driver(network).to_owned());
-        report.networks.push(NetworkStatus { name, driver, containers, unchecked, ready });
+        report.networks.push(NetworkStatus {
+            name: name.clone(),
+            driver: driver(network).to_owned(),
+            containers: attached_to(&attachments, name).count(),
+            unchecked,
+            ready: can_start && !findings.has_problem_in(name),
+        });
     }
 
     containers::note_unsaved(findings, &attachments, None);
     let examined = report.add_host();
     report.findings.note("firewall chains that drop by default", examined);
-    report.findings.not_examined.push(OUT_OF_REACH.into());
+    report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
+}
+
+/// Rates an invalid configuration file: an error if pods need the file, or if it names a network that has containers
+/// but no valid file. Otherwise a warning.
+fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConfig]) -> Severity {
+    let text = String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
+    let has_containers =
+        networks.iter().any(|network| network.is_from_cached_result && text.contains(&format!("{:?}", network.name)));
+    if is_for_pods(&runtime.config_dir, file) || has_containers { Severity::Error } else { Severity::Warning }
 }
 
 /// Whether a network has a container, is meant for pods, or was created by cnm, podman or Docker. Other networks may be
@@ -141,7 +152,8 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
     let locator = Locator::default();
     network.metadata.origin != Origin::Other
         || is_for_pods(&runtime.config_dir, &network.file)
-        || attached_to(attachments, &network.name).any(|one| locator.netns_state(one) != NetnsState::Deleted)
+        || attached_to(attachments, &network.name)
+            .any(|attachment| locator.netns_state(attachment) != NetnsState::Deleted)
 }
 
 /// Runs [`cni_status::check_network`], and records in `findings` whether the plugins could be asked for their STATUS.
@@ -152,16 +164,17 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
         let reason = format!("CNI_PATH has no plugin {} of cnm", plugin.name);
-        findings.not_examined.push(format!("network {name}: {NEXT_START}: {reason}"));
+        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
         return Ok(false);
     }
 
     ignored_keys::examine_plugins(findings, runtime, network);
     let has_status = cni_status::check_network(runtime, network)?;
     if has_status {
-        findings.note(NEXT_START, Ok(()));
+        findings.note(STATUS_SUBJECT, Ok(()));
     } else if is_root() {
-        findings.not_examined.push(format!("network {name}: {NEXT_START}: a plugin does not have STATUS of CNI 1.1.0"));
+        let reason = "a plugin does not have STATUS of CNI 1.1.0";
+        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
     }
     Ok(has_status)
 }
@@ -208,7 +221,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         let status = agent::examine_hosts()?;
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
-    findings.not_examined.push(OUT_OF_REACH.into());
+    findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(NetworkReport { network, has_status, findings, unchecked })
 }
 

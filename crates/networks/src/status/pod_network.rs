@@ -8,7 +8,7 @@ use problem::{Problem, Severity};
 use super::findings::{Findings, network_problem};
 use crate::properties::has_pod_routes;
 
-const WHAT: &str = "the routes to the other nodes, and pings to their gateway addresses";
+const SUBJECT: &str = "the routes to the other nodes, and pings to their gateway addresses";
 
 /// Adds the problems in the Kubernetes daemon's status file, or reports that the daemon is not running.
 ///
@@ -18,7 +18,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         for problem in reported {
             findings.add(in_pod_network(problem));
         }
-        findings.note(WHAT, Ok(()));
+        findings.note(SUBJECT, Ok(()));
     } else if networks.iter().any(has_pod_routes) {
         let (severity, effect) = match pod_routes::has_tunnel() {
             Ok(false) => (Severity::Error, "has no routes to the others"),
@@ -27,7 +27,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         let msg = format!("the pod of cnm does not run, so this node {effect}");
         let advice = "see `kubectl --namespace cnm get pod --output wide`";
         findings.add(in_pod_network(Problem::new(severity, msg, advice)));
-        findings.not_examined.push(WHAT.into());
+        findings.not_examined.push(SUBJECT.into());
     }
 }
 

@@ -14,12 +14,13 @@ use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
 use linux::{Linux, outside_address};
 use model::interface::is_default_route;
 use model::{Family, Kernel, Link, LinkKind, Netns, OwnerTag};
+use system::message::and_more;
 
-use super::findings::{Findings, and_others, network_problem};
+use super::findings::{Findings, network_problem};
 
 /// Reports the containers of a network whose packets the host misroutes or drops, as a single problem.
 pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Attachment]) {
-    const WHAT: &str = "the host's routes to and from containers";
+    const SUBJECT: &str = "the host's routes to and from containers";
     if containers.is_empty() {
         return;
     }
@@ -28,7 +29,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
         for attachment in containers {
             misrouted.extend(host.examine(attachment)?.map(|error| (attachment, error)));
         }
-        if host.lacks_way_out {
+        if host.lacks_internet_route {
             let reason = "the host has no route to the Internet in one of its families";
             findings.not_examined.push(format!("network {network}: forwarding to other networks: {reason}"));
         }
@@ -38,14 +39,14 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
     if let Ok(misrouted) = &examined
         && let Some((attachment, Error { msg, details, .. })) = misrouted.first()
     {
-        let msg = format!("{}{} may be cut off: {msg}", describe(attachment), and_others(misrouted.len()));
+        let msg = format!("{}{} may be cut off: {msg}", describe(attachment), and_more(misrouted.len() - 1));
         findings.add(network_problem(network, Error::config(msg).with_details(details)));
     }
-    findings.note(WHAT, examined.map(drop));
+    findings.note(SUBJECT, examined.map(drop));
 }
 
 /// An address of a container whose gateway is the host.
-struct Routed {
+struct RoutedAddress {
     address: IpNet,
     gateway: IpAddr,
     /// The link of the host that has the gateway's address.
@@ -53,13 +54,15 @@ struct Routed {
     has_default_route: bool,
 }
 
+/// The host's links and addresses, and a socket for route lookups.
 struct HostRouting {
     kernel: Linux,
     table: RoutingTable,
     links: HashMap<u32, Link>,
+    /// The host's addresses, each with the index of its link.
     addresses: Vec<(u32, IpNet)>,
     /// Whether forwarding could not be checked for some container, because the host has no route to the Internet.
-    lacks_way_out: bool,
+    lacks_internet_route: bool,
 }
 
 impl HostRouting {
@@ -67,7 +70,7 @@ impl HostRouting {
         let mut kernel = Linux::open(None)?;
         let links = kernel.select_links(&|_| true)?.into_iter().map(|link| (link.index, link)).collect();
         let addresses = kernel.all_addresses(Netns::Host)?;
-        Ok(Self { links, addresses, table: RoutingTable::open()?, kernel, lacks_way_out: false })
+        Ok(Self { links, addresses, table: RoutingTable::open()?, kernel, lacks_internet_route: false })
     }
 
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
@@ -81,7 +84,7 @@ impl HostRouting {
                 // Also test with the gateway as the source, because a policy rule `from SUBNET` matches the gateway's
                 // packets, too.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
-                    if let Some(error) = self.examine_way_in(&routed, Packet { to: routed.address.addr(), from })? {
+                    if let Some(error) = self.examine_inbound(&routed, Packet { to: routed.address.addr(), from })? {
                         return Ok(Some(error));
                     }
                 }
@@ -95,38 +98,48 @@ impl HostRouting {
         Ok(None)
     }
 
-    fn routed_addresses(&self, attachment: &Attachment, result: &AddResult) -> Vec<Routed> {
+    /// Whether `link` is a container's host-side `veth`, the bridge of that veth, or the peer of another port of that
+    /// bridge. The gateway of a VLAN is such a peer.
+    fn is_on_same_segment(&self, link: &Link, veth: &Link) -> bool {
+        if link.index == veth.index || link.index == veth.master {
+            return true;
+        }
+        veth.master != 0
+            && link.parent_netns.is_none()
+            && self.links.get(&link.parent).is_some_and(|peer| peer.master == veth.master)
+    }
+
+    /// Returns the addresses of a container whose gateway is this host.
+    fn routed_addresses(&self, attachment: &Attachment, result: &AddResult) -> Vec<RoutedAddress> {
         let is_recorded = |link: &&Link| recorded_veths(attachment).any(|name| name == link.name);
         let Some(veth) = self.links.values().find(is_recorded) else { return Vec::new() };
         let routed = result.ips.iter().filter_map(|ip| {
-            let holders = self.addresses.iter().filter(|(_, own)| Some(own.addr()) == ip.gateway);
-            // The gateway of a VLAN is another port of the bridge.
-            let is_beside = |link: &&Link| {
-                let peer = self.links.get(&link.parent).filter(|_| link.parent_netns.is_none());
-                [veth.index, veth.master].contains(&link.index)
-                    || (veth.master != 0 && peer.is_some_and(|peer| peer.master == veth.master))
-            };
-            let device = holders.filter_map(|(index, _)| self.links.get(index)).find(is_beside)?.clone();
+            let holders = self.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
+            let device = holders
+                .filter_map(|(index, _)| self.links.get(index))
+                .find(|link| self.is_on_same_segment(link, veth))?
+                .clone();
             let family = Family::of(ip.address.addr());
             let has_default_route = result.routes.iter().any(|route| is_default_route(route, family));
-            Some(Routed { address: ip.address, gateway: ip.gateway?, device, has_default_route })
+            Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, device, has_default_route })
         });
         routed.collect()
     }
 
     /// Returns a fault if the host does not route a packet for the container through the gateway's device.
-    fn examine_way_in(&mut self, routed: &Routed, packet: Packet<'_>) -> Result<Option<Error>, Error> {
-        let (subnet, device) = (routed.address.trunc(), &routed.device);
-        let what = match self.table.route(packet)? {
+    fn examine_inbound(&mut self, routed: &RoutedAddress, packet: Packet<'_>) -> Result<Option<Error>, Error> {
+        let subnet = routed.address.trunc();
+        let device = &routed.device;
+        let msg = match self.table.route(packet)? {
             Some(route) if route.links.contains(&device.index) => return Ok(None),
             Some(route) => format!("{} takes its packets away from {}", self.describe(packet, &route)?, device.name),
             None => format!("{} drops the packets to it", self.describe_refusal(packet)?),
         };
-        if what.starts_with("the sysctl") {
-            return Ok(Some(Error::config(what).with_details("change it, also in the program that has set it")));
+        if msg.starts_with("the sysctl") {
+            return Ok(Some(Error::config(msg).with_details("change it, also in the program that has set it")));
         }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
-        Ok(Some(Error::config(what).with_details(format!(
+        Ok(Some(Error::config(msg).with_details(format!(
             "change that, or exempt the network in the program that has set it; for a rule, this overrides it until the \
              next boot: {ip} rule add to {subnet} lookup main priority 1"
         ))))
@@ -134,8 +147,9 @@ impl HostRouting {
 
     /// Returns a fault if the host does not forward a container's packet to the Internet, or the reply to the
     /// container.
-    fn examine_forwarding(&mut self, routed: &Routed) -> Result<Option<Error>, Error> {
-        let (address, device) = (routed.address.addr(), &routed.device);
+    fn examine_forwarding(&mut self, routed: &RoutedAddress) -> Result<Option<Error>, Error> {
+        let address = routed.address.addr();
+        let device = &routed.device;
         let outside = outside_address(Family::of(address));
         let packet = Packet { to: outside, from: Some((address, device.index, &device.name)) };
         let Some(route) = self.table.route(packet)? else {
@@ -144,11 +158,11 @@ impl HostRouting {
                 return Ok(None);
             }
             if self.table.route(Packet { from: None, ..packet })?.is_none() {
-                self.lacks_way_out = true;
+                self.lacks_internet_route = true;
                 return Ok(None);
             }
-            let what = format!("{} drops its packets to other networks", self.describe_refusal(packet)?);
-            return Ok(Some(Error::config(what).with_details(
+            let msg = format!("{} drops its packets to other networks", self.describe_refusal(packet)?);
+            return Ok(Some(Error::config(msg).with_details(
                 "the host's own packets are not affected; change that route or rule, or exempt the network from it",
             )));
         };
@@ -156,8 +170,8 @@ impl HostRouting {
         let Some(uplink) = self.links.get(&route.links[0]).cloned() else { return Ok(None) };
         let is_bridge = |index| self.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Bridge { .. }));
         if uplink.kind == LinkKind::Veth && (is_bridge(uplink.master) || OwnerTag::read(&uplink.alias).is_some()) {
-            let what = format!("{} sends its packets to a container", self.describe(packet, &route)?);
-            return Ok(Some(Error::config(what).with_details(
+            let msg = format!("{} sends its packets to a container", self.describe(packet, &route)?);
+            return Ok(Some(Error::config(msg).with_details(
                 "delete the route, and let the network manager ignore the links veth* (ConnMan: \
                  NetworkInterfaceBlacklist, dhcpcd: denyinterfaces)",
             )));
@@ -166,7 +180,7 @@ impl HostRouting {
         if uplink.index == device.index {
             return Ok(None);
         }
-        self.examine_way_in(routed, Packet { to: address, from: Some((outside, uplink.index, &uplink.name)) })
+        self.examine_inbound(routed, Packet { to: address, from: Some((outside, uplink.index, &uplink.name)) })
     }
 
     fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute) -> Result<String, Error> {
@@ -179,6 +193,8 @@ impl HostRouting {
         if let Some(refusal) = self.table.find_refusal(packet)? {
             return Ok(refusal);
         }
+
+        // A forwarded IPv4 packet (its input link is not 0) is also refused if forwarding is off, or by rp_filter.
         let Some((IpAddr::V4(_), 1.., link)) = packet.from else { return Ok("a missing route".into()) };
         for (link, key, is_on) in [(link, "forwarding", false), (link, "rp_filter", true), ("all", "rp_filter", true)] {
             let key = format!("net/ipv4/conf/{link}/{key}");
