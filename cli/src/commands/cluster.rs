@@ -83,7 +83,7 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
 
 fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error> {
     if let Started::ByUser(program) = membership::join(runtime, token)? {
-        let text = start_advice(&program) + "Then `cnm status` tests the way to the other hosts.\n";
+        let text = start_advice(&program) + "Then `cnm status` tests the connections to the other hosts.\n";
         return Ok(Output::new(text, json!({"running": false, "hosts": [], "problems": []})));
     }
 
@@ -148,8 +148,8 @@ fn leave(runtime: &Runtime) -> Result<Output, Error> {
     let removed = membership::leave(runtime)?;
     let text = match &removed {
         Some(removed) => describe(removed, "has left the cluster"),
-        None => "the files of overlay-agent are deleted. It did not run, so free this host's subnets on another one: \
-                 cnm cluster rm HOST\n"
+        None => "the files of overlay-agent are deleted. The agent was not running, so the other hosts were not \
+                 notified. To free this host's subnets, run on another host: cnm cluster rm HOST\n"
             .to_owned(),
     };
     Ok(Output::new(text, json!(removed)))

@@ -63,7 +63,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     };
     if !has_status && !network.is_from_cached_result {
         text += &format!(
-            " (the plugins exist and support CNI {}; run as root, those that support CNI 1.1.0 also check the host)",
+            " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",
             network.version
         );
     }

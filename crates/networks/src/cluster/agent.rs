@@ -71,7 +71,7 @@ fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
 }
 
 fn invalid_response(error: serde_json::Error) -> Error {
-    Error::new(Code::Decoding, format!("the answer of overlay-agent is invalid: {error}"))
+    Error::new(Code::Decoding, format!("overlay-agent's response is invalid: {error}"))
         .with_details("install the same version of overlay-agent and cnm")
 }
 
@@ -80,8 +80,8 @@ pub(crate) fn diagnose() -> String {
     let start = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
         return format!(
-            "this host has no {CONFIG_FILE}: run `cnm cluster init`, or `cnm cluster join TOKEN`. If the agent has \
-             another file, {start}"
+            "this host has no {CONFIG_FILE}: run `cnm cluster init`, or `cnm cluster join TOKEN`. If the agent uses \
+             another configuration file, {start}"
         );
     }
     if let Err(error) = run(&["--check"]) {

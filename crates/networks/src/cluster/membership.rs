@@ -64,7 +64,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
         && !linux::is_own_address(address)?
     {
         return Err(Error::config(format!("--address: this host does not have the address {address}"))
-            .with_details("`ip address show` lists all"));
+            .with_details("`ip address show` lists this host's addresses"));
     }
 
     // The agent uses the address from which it reaches its first seed.
@@ -78,7 +78,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
         // Ignore a failed cleanup: the error below is more useful.
         let _ = fs::remove_file(CONFIG_FILE);
         Error::config("this host has no default route, so the address by which others reach it is unknown")
-            .with_details("name it: cnm cluster init --address ADDRESS")
+            .with_details("specify the address: cnm cluster init --address ADDRESS")
     })?;
     Ok((token, start(runtime)?))
 }
@@ -93,7 +93,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
 pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     if !Path::new(CONFIG_FILE).exists() {
         if is_agent_running() {
-            return Err(already_member("overlay-agent runs with another file"));
+            return Err(already_member("overlay-agent runs with another configuration file"));
         }
         agent_files::write_configuration(token)?;
         return start(runtime);
@@ -105,7 +105,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
         replace_configuration(runtime, &current_token, token)?;
         return start(runtime);
     } else if !has_key {
-        return Err(already_member("it has another key than the token"));
+        return Err(already_member("this host has another key than the token"));
     }
 
     let started = start(runtime)?;
@@ -125,7 +125,7 @@ fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token
         return Ok(());
     }
     agent_files::write_configuration(token)?;
-    runtime.note(format!("no host has answered to the earlier token, so this one replaces it in {CONFIG_FILE}"));
+    runtime.note(format!("no host has answered to the earlier token, so the new token replaces it in {CONFIG_FILE}"));
     if has_systemd() {
         // Ignore errors: if the unit is not installed, `start` reports that later.
         let _ = systemctl(&["stop", agent::PROGRAM]);
@@ -230,7 +230,7 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     if let Listener::Running(Some(process)) = listener {
         process
             .end(Signal::SIGTERM)
-            .map_err(|error| Error::new(Code::Io, format!("cannot end overlay-agent: {error}")))?;
+            .map_err(|error| Error::new(Code::Io, format!("cannot stop overlay-agent: {error}")))?;
     }
 
     for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY] {
@@ -275,7 +275,7 @@ pub fn remove(host: &str) -> Result<Removed, Error> {
 
 fn already_member(reason: &str) -> Error {
     let msg = format!("this host is in a cluster already, or has an unfinished {CONFIG_FILE}");
-    Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` takes it out, and deletes the file"))
+    Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` leaves the cluster and deletes the file"))
 }
 
 /// Whether this host is in a cluster, or has the configuration for one.

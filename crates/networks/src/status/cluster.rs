@@ -58,7 +58,7 @@ fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem 
             format!("start it; if it does not return, run: cnm cluster rm {argument}"),
         )
     } else {
-        let msg = format!("the agent of {name} is unreachable, so changes of containers are not passed on");
+        let msg = format!("the agent of {name} is unreachable, so container changes are not exchanged with it");
         Problem::error(msg, "run `cnm status` on that host")
     };
     Problem { host: Some(name.clone()), ..problem }

@@ -111,7 +111,7 @@ pub(super) fn examine_ports(
                     describe(second)
                 );
                 let error =
-                    Error::config(msg).with_details("stop the container that has the port, and the other one gets it");
+                    Error::config(msg).with_details("stop one of the two containers, or publish another host port");
                 findings.add(network_problem(network, error));
             }
         }
@@ -145,7 +145,7 @@ fn examine_ended_holders(
         if let Some(HeldPort { holder, .. }) = held.iter().find(waits)
             && reported.insert(&holder.container_id)
         {
-            let advice = format!("remove what is left of it: cnm prune {}", ended.holder.network);
+            let advice = format!("remove the ended container's stale state: cnm prune {}", ended.holder.network);
             let waiting = describe(holder);
             let ended = describe(ended.holder);
             let error =

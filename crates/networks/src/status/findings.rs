@@ -24,8 +24,11 @@ fn serialize_problems<S: Serializer>(problems: &[Problem], serializer: S) -> Res
 
 /// Converts an error to a problem of a network, with the severity `Error`.
 pub(super) fn network_problem(network: &str, Error { msg, details, .. }: Error) -> Problem {
-    let details =
-        if details.is_empty() { format!("`cnm network inspect --pretty {network}` names its file") } else { details };
+    let details = if details.is_empty() {
+        format!("`cnm network inspect --pretty {network}` shows the path of its configuration file")
+    } else {
+        details
+    };
     Problem { network: Some(network.to_owned()), ..Problem::error(format!("network {network}: {msg}"), details) }
 }
 

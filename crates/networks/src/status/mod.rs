@@ -163,7 +163,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     if network.is_from_cached_result
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
-        let reason = format!("CNI_PATH has no plugin {} of cnm", plugin.name);
+        let reason = format!("cnm's `{}` plugin was not found in CNI_PATH", plugin.name);
         findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
         return Ok(false);
     }
@@ -173,7 +173,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     if has_status {
         findings.note(STATUS_SUBJECT, Ok(()));
     } else if is_root() {
-        let reason = "a plugin does not have STATUS of CNI 1.1.0";
+        let reason = "a plugin does not support the STATUS command of CNI 1.1.0";
         findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
     }
     Ok(has_status)

@@ -22,7 +22,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
     } else if networks.iter().any(has_pod_routes) {
         let (severity, effect) = match pod_routes::has_tunnel() {
             Ok(false) => (Severity::Error, "has no routes to the others"),
-            _ => (Severity::Warning, "does not follow the changes of others"),
+            _ => (Severity::Warning, "does not update its routes when other nodes change"),
         };
         let msg = format!("the pod of cnm does not run, so this node {effect}");
         let advice = "see `kubectl --namespace cnm get pod --output wide`";
@@ -33,6 +33,6 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
 
 /// Assigns a problem to the pod network. A problem without advice gets a pointer to the daemon's log.
 fn in_pod_network(Problem { msg, details, severity, .. }: Problem) -> Problem {
-    let details = if details.is_empty() { "see `kubectl logs` of the pod of cnm".into() } else { details };
+    let details = if details.is_empty() { "see `kubectl logs` of cnm's pod on this node".into() } else { details };
     Problem { severity, ..network_problem(NETWORK, Error::config(msg).with_details(details)) }
 }

@@ -30,7 +30,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
             misrouted.extend(host.examine(attachment)?.map(|error| (attachment, error)));
         }
         if host.lacks_internet_route {
-            let reason = "the host has no route to the Internet in one of its families";
+            let reason = "the host has no IPv4 route or no IPv6 route to the Internet";
             findings.not_examined.push(format!("network {network}: forwarding to other networks: {reason}"));
         }
         Ok(misrouted)
@@ -136,12 +136,12 @@ impl HostRouting {
             None => format!("{} drops the packets to it", self.describe_refusal(packet)?),
         };
         if msg.starts_with("the sysctl") {
-            return Ok(Some(Error::config(msg).with_details("change it, also in the program that has set it")));
+            return Ok(Some(Error::config(msg).with_details("change the sysctl, also in the program that has set it")));
         }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(
-            "change that, or exempt the network in the program that has set it; for a rule, this overrides it until the \
-             next boot: {ip} rule add to {subnet} lookup main priority 1"
+            "change that route or rule, or exempt the network in the program that has set it; to override a rule \
+             until the next boot, run: {ip} rule add to {subnet} lookup main priority 1"
         ))))
     }
 
