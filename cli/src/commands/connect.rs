@@ -7,7 +7,7 @@ use libcni::plugin_chain::parse_result;
 use libcni::runtime::Runtime;
 use networks::connect::host_ports::{mapping_field, mappings};
 use networks::connect::target::Selector;
-use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected};
+use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected, mistakes};
 use networks::default_drop::ufw_advice_for;
 use networks::properties::driver;
 use serde_json::{Value, json};
@@ -28,7 +28,9 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
         driver_options: arguments.driver_opt.concat(),
         publish: arguments.publish,
     };
-    let (network, attachment) = connect::connect(runtime, arguments.attachment.into(), options)?;
+    let selector = Selector::from(arguments.attachment);
+    let (network, attachment) = connect::connect(runtime, selector.clone(), options)
+        .map_err(|error| mistakes::explain(runtime, &selector, "connect", error))?;
 
     let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
     if !mappings(&attachment).is_empty() {
@@ -59,7 +61,8 @@ fn run_disconnect(
     options: DisconnectOptions,
     style: Style,
 ) -> Result<Output, Error> {
-    let Disconnected { attachment, is_saved } = connect::disconnect(runtime, selector, options)?;
+    let Disconnected { attachment, is_saved } = connect::disconnect(runtime, selector, options)
+        .map_err(|error| mistakes::explain(runtime, selector, "disconnect", error))?;
 
     let Attachment { network, ifname, .. } = &attachment;
     let sandbox = &selector.sandbox;
@@ -76,7 +79,8 @@ fn run_disconnect(
 /// `cnm check NETWORK SANDBOX`.
 pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: Style) -> Result<Output, Error> {
     let selector = arguments.into();
-    let Checked { attachment, is_checked } = connect::check(runtime, &selector)?;
+    let Checked { attachment, is_checked } =
+        connect::check(runtime, &selector).map_err(|error| mistakes::explain(runtime, &selector, "check", error))?;
     let Attachment { network, ifname, netns, .. } = attachment;
 
     let text = if is_checked {

@@ -6,6 +6,7 @@ use cni::{Code, Error};
 use linux::named_netns;
 use networks::connect::name_files;
 use networks::remove::IfInUse;
+use networks::store::engine_containers::engine_command;
 use serde_json::json;
 
 use crate::inspect::endpoints_json;
@@ -40,7 +41,10 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
         Error::new(Code::InvalidNetns, format!("there is no sandbox {name}")).with_details("`cnm sandbox ls` lists all")
     };
     if !named_netns::path(name).exists() {
-        return Err(missing());
+        return Err(match engine_command(name) {
+            Some(engine) => missing().with_details(format!("{name} is a {engine} container: use `{engine} rm {name}`")),
+            None => missing(),
+        });
     }
 
     let sandbox = Sandbox::from_argument(name)?;

@@ -67,7 +67,7 @@ impl NetworkConfig {
     /// # Errors
     /// If the configuration is invalid. The message does not name the file.
     pub fn from_list(bytes: &[u8], file: &Path) -> Result<Self, Error> {
-        let document = Json::parse(bytes)?;
+        let document = parse_file(bytes)?;
         let conf = Node::root(&document);
         let name = conf.required_text("name")?.to_owned();
         cni::validate_network_name(&name)?;
@@ -127,7 +127,7 @@ impl NetworkConfig {
     /// # Errors
     /// If the configuration is invalid. The message does not name the file.
     pub fn from_single_plugin(bytes: &[u8], file: &Path) -> Result<Self, Error> {
-        let document = Json::parse(bytes)?;
+        let document = parse_file(bytes)?;
         let conf = Node::root(&document);
         if conf.get("type")?.is_none() && conf.get("plugins")?.is_some() {
             return Err(Error::config("this is a list of plugins: rename the file to .conflist"));
@@ -324,7 +324,7 @@ fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
 fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
     let read = |path: &PathBuf| {
         let bytes = fs::read(path).map_err(|error| Error::new(Code::Io, error.to_string()))?;
-        Plugin::parse(&Node::root(&Json::parse(&bytes)?))
+        Plugin::parse(&Node::root(&parse_file(&bytes)?))
     };
     files(directory, &["conf"])
         .map_err(|error| Error::new(Code::Io, format!("{}: {error}", directory.display())))?
@@ -339,6 +339,14 @@ fn with_all_plugins(document: &Json, plugins: &[Plugin]) -> Vec<u8> {
     document.set("loadOnlyInlinedPlugins", true.into());
     document.set("plugins", Json::Array(plugins.iter().map(|plugin| plugin.conf.clone()).collect()));
     document.to_string().into_bytes()
+}
+
+/// Parses the JSON of a configuration file. An empty file gets an error that shows the expected form.
+fn parse_file(bytes: &[u8]) -> Result<Json, Error> {
+    if bytes.trim_ascii().is_empty() {
+        return Err(Error::new(Code::Decoding, "the file is empty, expected a CNI configuration as a JSON object"));
+    }
+    Json::parse(bytes)
 }
 
 /// Reads a boolean. libcni also accepts the strings "true" and "false" in any letter case.

@@ -98,8 +98,8 @@ impl Sandbox {
             SandboxError::Missing => (
                 format!("there is no sandbox {name} ({path} does not exist)"),
                 format!(
-                    "create it with `cnm sandbox create {name}`; `cnm sandbox ls` lists all. For a container, use the path of its \
-                     network namespace: `podman inspect --format '{{{{.NetworkSettings.SandboxKey}}}}' {name}`, or /proc/PID/ns/net"
+                    "create it with `cnm sandbox create {name}`, or name the network namespace as /proc/PID/ns/net \
+                     (`docker inspect` and `podman inspect` show the PID)"
                 ),
             ),
             SandboxError::NotANetns => (

@@ -50,7 +50,7 @@ fn the_highest_known_version_is_used() {
 #[test]
 fn errors_name_the_key_and_its_value() {
     for (text, error) in [
-        ("", "unexpected end of JSON input: nothing was sent"),
+        ("", "the file is empty, expected a CNI configuration as a JSON object"),
         ("[]", "expected an object, got []"),
         ("{}", "name: expected a string, got nothing"),
         (r#"{"name":"../x","plugins":[{"type":"a"}]}"#, "invalid characters found in network name; ../x"),

@@ -4,6 +4,7 @@ pub mod attach;
 pub mod endpoint_options;
 pub(crate) mod gateway_order;
 pub mod host_ports;
+pub mod mistakes;
 pub mod name_files;
 pub mod publish;
 pub mod target;

@@ -3,14 +3,18 @@
 
 pub(crate) mod conflist;
 pub mod docker;
+pub mod engine_containers;
 pub mod podman;
 pub mod results;
 pub mod subnets;
 
+use std::fs;
+use std::path::Path;
+
 use cni::Error;
 use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::{Directory, NetworkConfig, PREDEFINED, find_network, read_directory};
-use libcni::id::SHORT_ID;
+use libcni::id::{SHORT_ID, is_prefix_of, network_id};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 
@@ -100,14 +104,46 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
 
     let names: Vec<&str> = networks.iter().map(|network| network.name.as_str()).collect();
     let msg = format!("there is no network {argument} in {}", runtime.config_dir.display());
+    if let Some(advice) = invalid_file_advice(runtime, argument) {
+        return Err(Error::config(msg).with_details(advice));
+    }
     if runtime.cache.has_attachment_to(argument) {
         let advice = "containers are connected to it; if its file is in another directory, set NETCONFPATH to that";
+        return Err(Error::config(msg).with_details(advice));
+    }
+    if let Some(engine) = engine_containers::engine_command(argument) {
+        let advice = format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}");
         return Err(Error::config(msg).with_details(advice));
     }
     Err(Error::config(msg).with_details(match most_similar(argument, &names) {
         Some(similar) => format!("did you mean {similar}? {LIST_ADVICE}"),
         None => advice.to_owned(),
     }))
+}
+
+/// Returns the reason and the remedy if the network with this name or id is missing because its file is invalid.
+pub(crate) fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<String> {
+    let invalid_files = read_networks(runtime).unwrap_or_default().invalid_files;
+    let (file, reason) = invalid_files.iter().find(|(file, _)| {
+        guess_network_names(file).iter().any(|name| name == argument || is_prefix_of(argument, &network_id(name)))
+    })?;
+    Some(format!("its file {} cannot be used: {reason}; correct the file, or delete it", file.display()))
+}
+
+/// Returns the names that the network in an invalid file may have: the values of its `name` keys. If there is no such
+/// key, returns the file's stem with and without a prefix like `10-`.
+fn guess_network_names(file: &Path) -> Vec<String> {
+    let content: String = fs::read_to_string(file).unwrap_or_default().split_whitespace().collect();
+    let values = content.split(r#""name":""#).skip(1).filter_map(|rest| rest.split_once('"'));
+    let mut names: Vec<String> = values.map(|(name, _)| name.to_owned()).collect();
+    if names.is_empty() {
+        let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+        names.push(stem.to_string());
+        if let Some((_, name)) = stem.split_once('-') {
+            names.push(name.to_owned());
+        }
+    }
+    names
 }
 
 /// The name of the network with this name or id. If there is none, the argument itself: its file may be deleted.

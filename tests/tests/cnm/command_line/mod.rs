@@ -2,5 +2,6 @@
 
 mod docker_commands;
 mod graph;
+mod mistakes;
 pub(crate) mod output;
 mod without_root;

@@ -1,0 +1,76 @@
+//! Recognises common mistakes, and words the advice for them.
+
+use std::path::Path;
+
+use cni::{Code, Error};
+use libcni::container;
+use libcni::runtime::Runtime;
+use libcni::sandbox::Sandbox;
+
+use crate::connect::target::Selector;
+use crate::store::{self, engine_containers::engine_command};
+
+/// Rewrites the error of a failed `command` (`connect`, `disconnect` or `check`) if an argument names the wrong kind of
+/// object, or the network's file is invalid. The error keeps its code.
+pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error: Error) -> Error {
+    let Selector { network, sandbox, .. } = selector;
+    let is_sandbox_known = is_known_sandbox(runtime, sandbox);
+
+    if let Err(missing) = store::network(runtime, network)
+        && !runtime.cache.has_attachment_to(network)
+    {
+        let missing = Error::new(error.code, missing.msg).with_details(missing.details);
+        if store::invalid_file_advice(runtime, network).is_some() {
+            return missing;
+        }
+        // A container may have the name of a network. Then only a container in the first place shows a swap.
+        let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
+        let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
+        if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
+            return missing.with_details(format!(
+                "the arguments seem to be swapped; the network comes first: `cnm {command} {sandbox} {network}`"
+            ));
+        }
+        // The network may be one of the engine's own networks, which cnm does not list.
+        if let Some(engine) = engine_command(sandbox) {
+            error.details = format!("{}. {}", missing.details, engine_advice(engine, selector, command));
+        }
+        return error;
+    }
+
+    let is_about_sandbox = matches!(error.code, Code::InvalidNetns | Code::UnknownContainer);
+    if is_sandbox_known || !is_about_sandbox || sandbox.contains('/') {
+        return error;
+    }
+    if let Some(engine) = engine_command(sandbox) {
+        return error.with_details(engine_advice(engine, selector, command));
+    }
+    if command != "check" {
+        error.details = format!(
+            "if {sandbox} is a container of Docker or podman, use `docker network {command} {network} {sandbox}` or \
+             `podman network {command} {network} {sandbox}`\n  otherwise, {}",
+            error.details
+        );
+    }
+    error
+}
+
+/// Returns the advice to use the engine's command instead of cnm's `command`.
+fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
+    let Selector { network, sandbox, .. } = selector;
+    // The engines have no `check`, and a container must be connected before cnm can check it.
+    let command = if command == "check" { "connect" } else { command };
+    format!(
+        "{sandbox} is a {engine} container: use `{engine} network {command} {network} {sandbox}`, which works for the \
+         networks that `{engine} network ls` lists"
+    )
+}
+
+/// Whether an argument names an existing network namespace, or at least one container that has a saved attachment.
+fn is_known_sandbox(runtime: &Runtime, argument: &str) -> bool {
+    let Ok(sandbox) = Sandbox::from_argument(argument) else { return false };
+    let attachments = runtime.cache.read().unwrap_or_default().attachments;
+    Path::new(&sandbox.path).exists()
+        || attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns))
+        || !matches!(container::find(&attachments, argument), Ok(None))
+}

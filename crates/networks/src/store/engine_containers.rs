@@ -1,0 +1,68 @@
+//! Recognises containers of Docker and podman by the engines' files, so that an error can name the right command.
+//!
+//! Only root's default directories are read. A container that is not found may therefore still exist.
+
+use std::fs;
+use std::path::Path;
+
+use libcni::id::is_prefix_of;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use system::file::file_names;
+
+/// The directory in which Docker has a subdirectory for each container, named by the container's id.
+const DOCKER_CONTAINERS: &str = "/var/lib/docker/containers";
+/// The directory in which podman has a subdirectory `DRIVER-containers` for each storage driver.
+const PODMAN_STORAGE: &str = "/var/lib/containers/storage";
+
+/// Docker's `config.v2.json`.
+#[derive(Deserialize)]
+struct DockerContainer {
+    /// The container's name, with a leading slash.
+    #[serde(rename = "Name")]
+    name: String,
+}
+
+/// An entry of podman's `containers.json`.
+#[derive(Deserialize)]
+struct PodmanContainer {
+    id: String,
+    #[serde(default)]
+    names: Vec<String>,
+}
+
+/// Returns `docker` or `podman`, if exactly one of the two engines has a container with this name or id prefix.
+pub fn engine_command(container: &str) -> Option<&'static str> {
+    match (is_docker_container(container), is_podman_container(container)) {
+        (true, false) => Some("docker"),
+        (false, true) => Some("podman"),
+        _ => None,
+    }
+}
+
+fn is_docker_container(argument: &str) -> bool {
+    let directory = Path::new(DOCKER_CONTAINERS);
+    file_names(directory).unwrap_or_default().iter().any(|id| {
+        let container = read_json::<DockerContainer>(&directory.join(id).join("config.v2.json"));
+        container
+            .is_some_and(|container| container.name.trim_start_matches('/') == argument || is_prefix_of(argument, id))
+    })
+}
+
+fn is_podman_container(argument: &str) -> bool {
+    let storage = Path::new(PODMAN_STORAGE);
+    let mut containers: Vec<PodmanContainer> = Vec::new();
+    for directory in file_names(storage).unwrap_or_default().iter().filter(|name| name.ends_with("-containers")) {
+        for file in ["containers.json", "volatile-containers.json"] {
+            containers.append(&mut read_json(&storage.join(directory).join(file)).unwrap_or_default());
+        }
+    }
+    containers
+        .iter()
+        .any(|PodmanContainer { id, names }| names.iter().any(|name| name == argument) || is_prefix_of(argument, id))
+}
+
+/// Reads an engine's file. Returns `None` after any error, because the content only improves a message.
+fn read_json<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}

@@ -1,0 +1,65 @@
+//! The errors for common mistakes name the cause and the remedy.
+
+use serde_json::json;
+
+use crate::test_host::TestHost;
+
+/// Checks that a command fails with `expected`, and does not advise to create a network or a sandbox.
+#[track_caller]
+fn assert_explains(host: &TestHost, line: &str, expected: &str) {
+    let error = host.cnm_error(line);
+    assert!(error.contains(expected) && !error.contains("create"), "cnm {line}: {error}");
+}
+
+#[test]
+fn a_container_of_an_engine_gets_the_engines_command() {
+    let host = TestHost::new();
+    host.add_bridge_network("net");
+    host.run("mount -t tmpfs tmpfs /var/lib");
+    host.write_file("/var/lib/docker/containers/0123456789abcdef/config.v2.json", r#"{"Name": "/shop"}"#);
+    let containers = json!([{"id": "fedcba9876543210", "names": ["mail"]}]);
+    host.write_file("/var/lib/containers/storage/overlay-containers/containers.json", containers.to_string());
+
+    for (engine, name) in [("docker", "shop"), ("docker", "012345"), ("podman", "mail"), ("podman", "fedcba")] {
+        for command in ["connect net", "disconnect net", "connect engines-network"] {
+            assert_explains(&host, &format!("{command} {name}"), &format!("`{engine} network {command} {name}`"));
+        }
+        for command in ["check net", "inspect --pretty", "rm", "sandbox rm"] {
+            assert_explains(&host, &format!("{command} {name}"), &format!("{name} is a {engine} container"));
+        }
+    }
+    for line in ["connect net unknown", "disconnect net unknown"] {
+        host.assert_refuses(line, &format!("`docker network {line}` or `podman network {line}`"));
+    }
+}
+
+#[test]
+fn swapped_arguments_get_the_right_order() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    host.add_bridge_network("net");
+    for command in ["connect", "disconnect", "check"] {
+        for sandbox in ["web", "/run/netns/web", "unknown"] {
+            assert_explains(&host, &format!("{command} {sandbox} net"), &format!("`cnm {command} net {sandbox}`"));
+        }
+    }
+
+    let _same_name_as_network = host.sandbox("net");
+    host.assert_refuses("connect missing net", "`cnm network create missing` creates it");
+}
+
+#[test]
+fn an_invalid_network_file_is_named_as_the_cause() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    for (file, content, reason) in [
+        ("/run/conf/10-shop.conflist", "\n", "the file is empty"),
+        ("/run/conf/other.conflist", r#"{"name": "shop", "#, "unexpected end of JSON input"),
+    ] {
+        host.write_file(file, content);
+        for line in ["connect shop web", "disconnect shop web", "check shop web", "inspect --pretty shop", "rm shop"] {
+            assert_explains(&host, line, &format!("its file {file} cannot be used: {reason}"));
+        }
+        host.run(&format!("rm {file}"));
+    }
+}
