@@ -118,7 +118,9 @@ impl<'a> PluginChain<'a> {
                     return Err(error);
                 }
                 Err(error) => {
-                    return Err(with_del_errors(error, &self.del(&self.network.plugins[..=index], result.as_ref())));
+                    let mut del_errors = self.del(&self.network.plugins[..=index], result.as_ref());
+                    del_errors.retain(|del_error| !repeats_refusal(&error, del_error));
+                    return Err(with_del_errors(error, &del_errors));
                 }
             }
         }
@@ -258,6 +260,12 @@ pub fn join_errors(errors: &[Error]) -> Error {
     }
     let code = errors.first().map_or(Code::Internal, |error| error.code);
     Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+}
+
+/// Whether DEL has only refused the same invalid configuration as ADD. The plugin then has nothing to undo.
+fn repeats_refusal(add_error: &Error, del_error: &Error) -> bool {
+    matches!(add_error.code, Code::InvalidConfig | Code::Decoding | Code::IncompatibleVersion | Code::UnsupportedField)
+        && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
 }
 
 /// Adds the errors of DEL to the details of the error of ADD.

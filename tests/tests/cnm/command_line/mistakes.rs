@@ -63,3 +63,20 @@ fn an_invalid_network_file_is_named_as_the_cause() {
         host.run(&format!("rm {file}"));
     }
 }
+
+#[test]
+fn a_wrong_value_is_not_reported_as_a_failure_to_undo() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    let bridge = json!({"type": "bridge", "mtu": "large"});
+    for (plugin, key) in [(&bridge, "mtu"), (&json!({"type": "macvlan", "mode": "wrong"}), "mode")] {
+        host.add_network("net", "1.0.0", json!([plugin]));
+        let error = host.cnm_error("connect net web");
+        assert!(error.contains(key) && !error.contains("undoing"), "{error}");
+    }
+
+    host.add_fake_plugin("first");
+    host.set_fake_error("first", "DEL", "stuck");
+    host.add_network("net", "1.0.0", json!([{"type": "first"}, bridge]));
+    host.assert_refuses("connect net web", "undoing it failed, too: first (DEL): stuck\n");
+}
