@@ -33,6 +33,7 @@ use libcni::runtime::Runtime;
 pub use messages::DRIVER;
 use messages::{NetworkSettings, parse};
 pub use network::{learn_name, remove_forgotten};
+use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
 
@@ -60,7 +61,7 @@ fn serve() -> Result<(), Error> {
     // Ctrl-C and systemd end only the running plugin. The driver then undoes what was done.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
-    let answer = answer(&runtime, &call, &request);
+    let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
     if let Err(error) = &answer {
         eprintln!("{call}: {error}");
     }
@@ -70,6 +71,19 @@ fn serve() -> Result<(), Error> {
     let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
     http::write_answer(&connection, &answer).map_err(failed)?;
     if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
+}
+
+/// Adds the advice to set up a cluster to an error of `docker network create`, if this host is not in a cluster.
+///
+/// Docker's protocol has no warnings, so an error is the only message from the driver that the user sees.
+fn add_cluster_advice(call: &str, error: Error) -> Error {
+    if matches!(call, "IpamDriver.RequestPool" | "NetworkDriver.CreateNetwork")
+        && !error.msg.contains("cnm cluster init")
+        && let Some(advice) = missing_cluster_advice()
+    {
+        return Error::new(error.code, format!("{error} (also, {advice})"));
+    }
+    error
 }
 
 /// Does what Docker must not wait for. Its API describes a container or a network only after the call was answered.

@@ -14,6 +14,7 @@ use libcni::metadata::Origin;
 use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
+use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
 use networks::engines::multi_engine;
 use networks::new_network::error::Cause;
@@ -122,6 +123,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         })?;
     }
     check_configuration(runtime, &network)?;
+    warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
 }
 

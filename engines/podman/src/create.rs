@@ -5,6 +5,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::metadata::{Metadata, Origin};
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
+use networks::connect::mistakes::warn_of_missing_cluster;
 use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
 use networks::create::defaults::{Choices, Defaults};
 use networks::engines::multi_engine;
@@ -117,6 +118,7 @@ fn complete(
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
     check_configuration(runtime, &network)?;
+    warn_of_missing_cluster(runtime, &network);
     definitions::define(&network);
     Ok(document.into_json())
 }

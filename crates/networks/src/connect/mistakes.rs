@@ -2,11 +2,15 @@
 
 use std::path::Path;
 
+use agent_protocol::{CONFIG_FILE, Request};
 use cni::{Code, Error};
+use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
+use serde::de::IgnoredAny;
 
+use crate::cluster::agent;
 use crate::connect::target::Selector;
 use crate::store::{self, engine_containers::engine_command};
 
@@ -73,4 +77,24 @@ fn is_known_sandbox(runtime: &Runtime, argument: &str) -> bool {
     Path::new(&sandbox.path).exists()
         || attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns))
         || !matches!(container::find(&attachments, argument), Ok(None))
+}
+
+/// Returns the advice to set up a cluster, if `overlay-agent` is neither configured nor running on this host.
+pub fn missing_cluster_advice() -> Option<&'static str> {
+    if Path::new(CONFIG_FILE).exists() || agent::ask::<IgnoredAny>(&Request::Status {}).is_ok() {
+        return None;
+    }
+    Some(
+        "this host is not in a cluster: run `cnm cluster init` on the first host, or `cnm cluster join TOKEN` on the \
+         others",
+    )
+}
+
+/// Warns if a new network is an overlay that needs `overlay-agent`, but this host is not in a cluster.
+pub fn warn_of_missing_cluster(runtime: &Runtime, network: &NetworkConfig) {
+    if network.overlay().is_some_and(|overlay| overlay.uses_agent())
+        && let Some(advice) = missing_cluster_advice()
+    {
+        runtime.warn(format!("the new overlay does not reach other hosts yet, because {advice}"));
+    }
 }

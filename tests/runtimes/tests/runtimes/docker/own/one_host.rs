@@ -67,7 +67,10 @@ fn docker_and_cnm_manage_the_same_containers() {
         assert!(!failed.status.success() && error.contains(expected), "{line}: {error}");
         assert_eq!(error.trim_end().lines().count(), 1, "{error}");
     }
+    let error = docker.try_command("network create -d cnm-overlay shop").error_text();
+    assert!(error.contains("run `cnm cluster init`"), "{error}");
     docker.command(CREATE);
+    assert!(docker.logs().contains("the new overlay does not reach other hosts yet"), "{}", docker.logs());
     let again = docker.try_command(&CREATE.replace("shop", "other"));
     assert!(
         again.error_text().contains("overlaps") && !again.error_text().contains("leave it out"),
@@ -93,6 +96,8 @@ fn docker_and_cnm_manage_the_same_containers() {
 
     // A container of another network.
     let three = docker.run_container("three", "");
+    let error = docker.try_cnm(&[], "connect shop three").error_text();
+    assert!(error.contains("`docker network connect shop three`"), "{error}");
     docker.command("network connect shop three");
     assert_reaches(&three, address(&docker, "one"));
     docker.command("network disconnect shop three");

@@ -122,3 +122,13 @@ fn containers_on_one_host_publish_the_same_port() {
     first.remove_container("two");
     second.remove_container("other");
 }
+
+#[test]
+fn an_overlay_without_a_cluster_is_created_with_advice() {
+    let host = Host::with_root(&Root::with_podman());
+    let podman = Podman::with_netavark(&host);
+    let _outside = host.outside();
+    let created = podman.try_command("network create -d overlay --subnet 10.94.0.0/16 shop");
+    let warnings = created.error_text();
+    assert!(created.status.success() && warnings.contains("run `cnm cluster init`"), "{warnings}");
+}
