@@ -14,8 +14,9 @@ use serde_json::json;
 use system::daemon::has_systemd;
 use system::file::is_same_file;
 use system::process::{Call, run};
+use system::programs;
 
-use super::upgrade::{installed_version, upgrade};
+use super::upgrade::{Caller, installed_version, upgrade};
 use crate::arguments::{InstallArguments, completion, manual_pages};
 use crate::installation::hidden::{self, hiding_files};
 use crate::installation::units::{self, DEFAULT_UNITS, is_default_plugin_dir, systemctl};
@@ -29,6 +30,13 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "bash-completion/completions/cnm"),
     (Shell::Zsh, "zsh/site-functions/_cnm"),
     (Shell::Fish, "fish/vendor_completions.d/cnm.fish"),
+];
+
+/// The binary of each container runtime, and the commands that create a first network for that runtime.
+const FIRST_NETWORK: [(&str, &str); 3] = [
+    ("docker", "docker network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 NAME"),
+    ("podman", "podman network create -d overlay NAME (podman 4 with CNI: cnm network create NAME)"),
+    ("nerdctl", "cnm network create NAME, then nerdctl run --network NAME IMAGE"),
 ];
 
 /// Installs the plugins, the commands, podman's drivers, the systemd `units`, the completion and the manual pages, and
@@ -131,7 +139,7 @@ fn install_and_activate(
 
     let mut runtime = runtime.clone();
     runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
-    let upgraded = upgrade(&runtime, previous_version.as_deref())?;
+    let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
     let started = start_units(installation);
     warn_of_hiding_files(layout);
 
@@ -193,11 +201,22 @@ fn next_step(plugin_dir: &Path) -> String {
             plugin_dir.display()
         );
     }
-    text + if Path::new(CONFIG_FILE).exists() {
-        "next: `cnm status` checks this host and its cluster\n"
-    } else {
-        "next: `cnm network create NAME` for one host, or `cnm cluster init` for several\n"
+    if Path::new(CONFIG_FILE).exists() {
+        return text + "next: `cnm status` checks this host and its cluster\n";
     }
+
+    text += "next: to connect several hosts, run `cnm cluster init` on the first one. To create a network:\n";
+    let mut has_runtime = false;
+    for (program, commands) in FIRST_NETWORK {
+        if programs::find(program, program).is_ok() {
+            has_runtime = true;
+            text += &format!("  with {program}: {commands}\n");
+        }
+    }
+    if !has_runtime {
+        text += "  cnm network create NAME\n";
+    }
+    text
 }
 
 /// The completion scripts and the manual pages.

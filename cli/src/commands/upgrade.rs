@@ -32,8 +32,17 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause between two looks at the processes. No event reports that one has executed another binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The command that runs an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// `cnm install`, which describes connections and firewalls only if the host has containers.
+    Install,
+    /// `cnm upgrade`, which always describes connections and firewalls.
+    Upgrade,
+}
+
 /// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
-pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Result<Output, Error> {
+pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller: Caller) -> Result<Output, Error> {
     // The host gets its setting first, because the new daemons follow it.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
         let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
@@ -68,10 +77,16 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Resu
     }
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
+    let chains = default_drop_chains().map_err(warn).unwrap_or_default();
+    let has_published_ports = chains.iter().any(|chain| !chain.open.is_empty() || !chain.closed.is_empty());
+    let is_brief = caller == Caller::Install
+        && !has_published_ports
+        && runtime.attachments().is_ok_and(|attachments| attachments.is_empty());
+
     match repaired {
         Ok(repaired) => {
             text.push_str(&repaired.changes);
-            if cut_off.is_empty() {
+            if cut_off.is_empty() && !is_brief {
                 text.push_str(&repaired.summary);
             }
             json["repaired"] = repaired.json;
@@ -79,8 +94,8 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>) -> Resu
         Err(error) => eprintln!("warning: {error}"),
     }
 
-    let chains = default_drop_chains().map_err(warn).unwrap_or_default();
-    text.push_str(&firewall.describe(&chains));
+    // A change of the firewall setting is always reported, because it also affects stopped containers.
+    text.push_str(&firewall.describe(if is_brief { &[] } else { &chains }));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);
     }

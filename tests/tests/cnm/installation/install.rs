@@ -313,3 +313,16 @@ mod slow {
         eventually("the host is as before", || state.clone().without(&kept).compare(&host.snapshot().without(&kept)));
     }
 }
+
+#[test]
+fn a_first_installation_suggests_the_runtimes_command_and_mentions_no_containers() {
+    let host = TestHost::new();
+    isolate_installation(&host);
+    host.run("iptables -P FORWARD DROP");
+    host.run("install -D /bin/true /run/runtime/docker");
+
+    let text = host.run(&format!("env PATH=/run/runtime:/usr/sbin:/usr/bin {CNM} install"));
+
+    assert!(text.contains("with docker: docker network create") && text.contains("cnm cluster init"), "{text}");
+    assert!(!text.contains("connections") && !text.contains("FORWARD"), "{text}");
+}
