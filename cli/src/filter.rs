@@ -52,7 +52,8 @@ impl Filter {
             ("scope", _) => Self::Scope(owned),
             ("label" | "label!", _) => {
                 let (name, value) = value.split_once('=').map_or((value, None), |(name, value)| (name, Some(value)));
-                let (name, value) = (name.to_owned(), value.map(str::to_owned));
+                let name = name.to_owned();
+                let value = value.map(str::to_owned);
                 if key == "label" { Self::Label(name, value) } else { Self::WithoutLabel(name, value) }
             }
             ("type", "custom" | "builtin") => Self::Custom(value == "custom"),

@@ -16,6 +16,25 @@ pub(crate) struct PublishedPort {
     pub(crate) containers: Vec<String>,
 }
 
+/// An ingress port and its containers. The order of the fields sorts the ports of a range next to each other.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PortEntry<'a> {
+    network: &'a str,
+    protocol: u8,
+    port: u16,
+    containers: Vec<String>,
+}
+
+impl PortEntry<'_> {
+    /// Whether `next` has the following port number, and the same network, protocol and containers.
+    fn is_continued_by(&self, next: &Self) -> bool {
+        self.network == next.network
+            && self.protocol == next.protocol
+            && self.port.checked_add(1) == Some(next.port)
+            && self.containers == next.containers
+    }
+}
+
 /// The shortest range of ports that [`port_rows`] shows in one row.
 const MIN_RANGE: usize = 17;
 
@@ -33,24 +52,26 @@ pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
         // A server that listens in one family only is not closed.
-        let mut families = endpoint.ports.range(first_of(port)..).take_while(|other| first_of(other) == first_of(port));
+        let mut families =
+            endpoint.ports.range(lower_bound(port)..).take_while(|other| lower_bound(other) == lower_bound(port));
         match (endpoint.drained, families.all(|port| port.closed)) {
             (true, _) => ", drained",
             (false, true) => ", not listening",
             (false, false) => "",
         }
     });
-    let mut ports: Vec<_> = ports
+    let mut ports: Vec<PortEntry<'_>> = ports
         .into_iter()
-        .map(|((network, port, protocol), containers)| (network, protocol, port, containers))
+        .map(|((network, port, protocol), containers)| PortEntry { network, protocol, port, containers })
         .collect();
     ports.sort();
 
     let mut rows = BTreeMap::new();
-    for range in ports.chunk_by(|a, b| (a.0, a.1, a.2.checked_add(1), &a.3) == (b.0, b.1, Some(b.2), &b.3)) {
-        for row in range.chunks(if range.len() < MIN_RANGE { 1 } else { range.len() }) {
-            let (network, protocol, first, containers) = &row[0];
-            let last = row[1..].last().map(|(_, _, last, _)| format!("-{last}")).unwrap_or_default();
+    for range in ports.chunk_by(PortEntry::is_continued_by) {
+        let ports_per_row = if range.len() < MIN_RANGE { 1 } else { range.len() };
+        for row in range.chunks(ports_per_row) {
+            let PortEntry { network, protocol, port: first, containers } = &row[0];
+            let last = row[1..].last().map(|last| format!("-{}", last.port)).unwrap_or_default();
             let port = format!("{first}{last}/{}", protocol_name(*protocol));
             rows.insert((network, first, protocol), [(*network).to_owned(), port, containers.join(", ")]);
         }
@@ -59,7 +80,7 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
 }
 
 /// The lowest value that a port of the hosts can have in the ports of an endpoint.
-fn first_of(port: &IngressPort) -> IngressPort {
+fn lower_bound(port: &IngressPort) -> IngressPort {
     IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
 }
 
@@ -73,7 +94,8 @@ fn containers_by_port(
         for located in &network.endpoints {
             for port in &located.endpoint.ports {
                 let containers = ports.entry((&network.definition.name, port.port, port.protocol)).or_default();
-                let (name, remark) = (located.endpoint.short_name(), remark(&located.endpoint, port));
+                let name = located.endpoint.short_name();
+                let remark = remark(&located.endpoint, port);
                 let text = format!("{name} ({}{remark})", located.host);
                 // A container with IPv4 and IPv6 has the port twice.
                 if !containers.contains(&text) {

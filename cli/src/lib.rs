@@ -80,8 +80,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {
-                Error::new(Code::Io, format!("cannot write the manual pages to {}: {error}", directory.display()))
-                    .with_details("create the directory first")
+                Error::io("write the manual pages to", &directory, error).with_details("create the directory first")
             })?;
             Ok(Output::new(String::new(), json!({"directory": directory})))
         }

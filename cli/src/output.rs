@@ -151,7 +151,8 @@ impl Style {
 
 /// A key for sorting in which numbers count by their value, as in Docker: `web2` comes before `web10`.
 pub(crate) fn sort_key(name: &str) -> String {
-    let (mut key, mut digits) = (String::new(), String::new());
+    let mut key = String::new();
+    let mut digits = String::new();
     for character in name.chars().chain(['\0']) {
         if character.is_ascii_digit() {
             digits.push(character);

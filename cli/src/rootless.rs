@@ -19,7 +19,11 @@ use crate::arguments::NetworkCommand;
 /// # Errors
 /// If podman cannot be executed.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
-    let Some(names) = command.networks().filter(|_| !is_root()) else { return Ok(()) };
+    let Some(names) = command.networks() else { return Ok(()) };
+    if is_root() {
+        return Ok(());
+    }
+
     let mut networks = store::read_networks(runtime)?.networks;
     networks.retain(is_rootless);
     let is_named = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());

@@ -348,10 +348,12 @@ pub(crate) fn manual_pages() -> Vec<(String, String)> {
     let mut root = Arguments::command().disable_help_subcommand(true);
     root.build();
 
-    let (mut commands, mut pages) = (vec![root], Vec::new());
+    let mut commands = vec![root];
+    let mut pages = Vec::new();
     while let Some(command) = commands.pop() {
         commands.extend(command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned());
-        let (page, mut roff) = (clap_mangen::Man::new(command), Vec::new());
+        let page = clap_mangen::Man::new(command);
+        let mut roff = Vec::new();
         // Writing to a vector cannot fail.
         let _ = page.render(&mut roff);
         // The last section has tables and examples. `.nf` keeps their line breaks.

@@ -72,7 +72,8 @@ pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
 pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     let parse = || {
         let mut parts = text.split(',');
-        let (destination, gateway) = (parts.next()?.parse().ok()?, parts.next()?);
+        let destination = parts.next()?.parse().ok()?;
+        let gateway = parts.next()?;
         let gateway = if Route::TYPES_WITHOUT_GATEWAY.contains(&gateway) { None } else { Some(gateway.parse().ok()?) };
         let metric = parts.next().map(str::parse).transpose().ok()?;
         parts.next().is_none().then_some(Route { destination, gateway, metric })

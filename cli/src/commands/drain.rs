@@ -40,16 +40,22 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
 
 /// The names of the host's links to a container or a sandbox, in all its networks.
 fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>, Error> {
-    let (mut sandbox, mut id) = (Sandbox::from_argument(argument)?, None);
+    let mut sandbox = Sandbox::from_argument(argument)?;
+    let mut id = None;
     if !attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns)) {
         let container = container::find(attachments, argument)?.ok_or_else(|| {
             Error::new(Code::UnknownContainer, format!("{argument} is not connected to a network on this host"))
                 .with_details("run the command on the container's host; `cnm overlay` shows which one that is")
         })?;
-        (sandbox, id) = (Sandbox::at(&Locator::default().path(container)), Some(&container.container_id));
+        sandbox = Sandbox::at(&Locator::default().path(container));
+        id = Some(&container.container_id);
     }
 
-    let connected = attachments.iter().filter(|one| sandbox.is_at(&one.netns) || id == Some(&one.container_id));
-    let owners = connected.map(|one| Owner::new(one.network.as_str(), one.container_id.as_str(), one.ifname.as_str()));
+    let connected = attachments
+        .iter()
+        .filter(|attachment| sandbox.is_at(&attachment.netns) || id == Some(&attachment.container_id));
+    let owners = connected.map(|attachment| {
+        Owner::new(attachment.network.as_str(), attachment.container_id.as_str(), attachment.ifname.as_str())
+    });
     Ok(owners.map(|owner| owner.host_link()).collect())
 }

@@ -139,7 +139,8 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mappings =
         ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
     let describe = |mapping: &Value| {
-        let (host, container) = (mapping_field(mapping, "hostPort"), mapping_field(mapping, "containerPort"));
+        let host = mapping_field(mapping, "hostPort");
+        let container = mapping_field(mapping, "containerPort");
         let address = match mapping_field(mapping, "hostIP").as_str().unwrap_or_default() {
             "" | "0.0.0.0" | "::" => String::new(),
             v6 if v6.contains(':') => format!("[{v6}]:"),

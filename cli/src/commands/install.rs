@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use agent_protocol::CONFIG_FILE;
 use clap_complete::Shell;
-use cni::{Code, Error};
+use cni::Error;
 use libcni::runtime::{PLUGINS, Runtime, own_plugins};
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
@@ -259,7 +259,7 @@ fn find_plugins() -> Result<(PathBuf, String), Error> {
         plugins.set_file_name("host-local");
     }
     let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) }).map_err(|error| {
-        Error::new(Code::Io, format!("cannot execute {}: {error}", plugins.display()))
+        Error::io("execute", &plugins, error)
             .with_details("run `cnm install` from the unpacked archive; a package needs no `cnm install`")
     })?;
     Ok((plugins, String::from_utf8_lossy(&listed.stdout).into_owned()))

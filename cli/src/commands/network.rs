@@ -67,8 +67,8 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
 
 /// The name of an overlay that other hosts have, or of which only host subnets are left here.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
-    let of_others = remote_overlays::find(runtime, argument).map(|network| network.name);
-    of_others.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
+    let remote_name = remote_overlays::find(runtime, argument).map(|network| network.name);
+    remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
@@ -117,7 +117,8 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
         networks.iter().map(|network| format!("{}\n", id(network))).collect()
     } else {
         let row = |network: &NetworkConfig| {
-            let (driver, scope) = (driver(network).to_owned(), scope(network).to_owned());
+            let driver = driver(network).to_owned();
+            let scope = scope(network).to_owned();
             let subnets = network.subnets().join(", ");
             [id(network), network.name.clone(), driver, scope, subnets, count_text(endpoints(network))]
         };
@@ -186,8 +187,11 @@ fn count_text(count: Option<usize>) -> String {
 /// If the format is invalid, or results cannot be read.
 pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: Style) -> Result<Output, Error> {
     let format = arguments.format.as_deref().filter(|format| !format.is_empty());
-    let (format, is_json) = (format.map(Format::parse).transpose()?, format == Some("json"));
-    let (mut networks, mut errors) = (Vec::new(), Vec::new());
+    let is_json = format == Some("json");
+    let format = format.map(Format::parse).transpose()?;
+
+    let mut networks = Vec::new();
+    let mut errors = Vec::new();
     for argument in &arguments.networks {
         match store::described_network(runtime, argument)
             .or_else(|error| remote_overlays::find(runtime, argument).ok_or(error))
@@ -219,7 +223,10 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
 
 /// The endpoints of a network. `None` if they are unknown.
 fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
-    let attachments = attachments.as_ref().filter(|_| is_here(network))?.iter();
+    let attachments = attachments.as_ref()?.iter();
+    if !is_here(network) {
+        return None;
+    }
     Some(attachments.filter(|attachment| attachment.network == network.name).collect())
 }
 

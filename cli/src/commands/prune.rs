@@ -47,7 +47,8 @@ pub(crate) fn prune(
         return Ok(Output::new(report_text(&report, &options, style), report_json(&report, &options)));
     }
 
-    let (mut reports, mut errors) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut errors = Vec::new();
     for result in
         prune::prune_all(runtime, &options, unused)?.into_iter().chain(remove_unused(runtime, unused, &options)?)
     {

@@ -43,7 +43,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         runtime.path.insert_str(0, &format!("{}:", directory.display()));
     }
     if *restore_plugins {
-        return go_back(&runtime, &installation);
+        return restore_replaced_plugins(&runtime, &installation);
     }
 
     let cleared = if root.is_none() { clear_host(&runtime, &mut installation)? } else { Cleared::default() };
@@ -76,11 +76,15 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 
 /// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. For a package,
 /// it only hands them over, and the package manager restores the plugins.
-fn go_back(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
+fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
     // The plugins come first, so that cnm connects no further container.
     let restored = installation.restore_plugins()?;
-    let mut packaged = PACKAGED_PLUGINS.into_iter().map(Path::new).filter(|_| !installation.exists());
-    let containers = revert_to_reference(runtime, packaged.find(|directory| directory.join("cnm-plugins").exists()))?;
+    let packaged_dir = if installation.exists() {
+        None
+    } else {
+        PACKAGED_PLUGINS.into_iter().map(Path::new).find(|directory| directory.join("cnm-plugins").exists())
+    };
+    let containers = revert_to_reference(runtime, packaged_dir)?;
 
     let mut text = describe_backups(installation, &restored) + &describe_containers(&containers);
     if installation.exists() {

@@ -49,24 +49,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         eprintln!("warning: {error}; correct that, and run `cnm upgrade{from}`");
         FirewallUpgrade::default()
     });
-    if has_systemd() {
-        // Units may have changed, and a process gets its settings only when it starts.
-        let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
-        results.into_iter().filter_map(Result::err).for_each(|error| eprintln!("warning: {error}"));
-    }
-
-    let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
-    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
-    // Daemons after 22bfaad execute their new binaries by themselves.
-    wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
-    let mut replaced = Vec::new();
-    for daemon in daemons {
-        let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
-        match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
-            Ok(()) => replaced.push(name),
-            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart it"),
-        }
-    }
+    let replaced = replace_daemons()?;
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
@@ -106,6 +89,29 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     Ok(Output::new(text, json))
 }
 
+/// Restarts the systemd units, and replaces each daemon that runs an old binary. Returns the replaced daemons.
+fn replace_daemons() -> Result<Vec<String>, Error> {
+    if has_systemd() {
+        // Units may have changed, and a process gets its settings only when it starts.
+        let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
+        results.into_iter().filter_map(Result::err).for_each(|error| eprintln!("warning: {error}"));
+    }
+
+    let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
+    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
+    // Daemons after 22bfaad execute their new binaries by themselves.
+    wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
+    let mut replaced = Vec::new();
+    for daemon in daemons {
+        let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
+        match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
+            Ok(()) => replaced.push(name),
+            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart it"),
+        }
+    }
+    Ok(replaced)
+}
+
 /// The version of cnm whose plugin `firewall` is in a directory. `None` if the plugin is missing or another project's.
 pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     let plugin = plugin_dir.join("firewall");
@@ -125,7 +131,7 @@ fn try_restart(unit: &str) -> io::Result<()> {
 
 /// The daemons of cnm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum DaemonKind {
     Resolver,
     Dhcp,
     Agent,
@@ -133,7 +139,7 @@ enum Kind {
 
 /// A daemon whose binary was replaced.
 struct OldDaemon {
-    kind: Kind,
+    kind: DaemonKind,
     process: RunningProcess,
     /// The path of the new binary.
     program: PathBuf,
@@ -144,12 +150,12 @@ impl OldDaemon {
     fn of(process: RunningProcess) -> Option<Self> {
         let mut program = deleted_binary(&process)?;
         let kind = match program.file_name()?.to_str()? {
-            dns::PROGRAM => Kind::Resolver,
-            "overlay-agent" => Kind::Agent,
-            "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => Kind::Dhcp,
+            dns::PROGRAM => DaemonKind::Resolver,
+            "overlay-agent" => DaemonKind::Agent,
+            "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => DaemonKind::Dhcp,
             _ => return None,
         };
-        if kind == Kind::Dhcp {
+        if kind == DaemonKind::Dhcp {
             // The daemon of the reference plugin would lose its leases.
             if !is_own_binary(&process.path("exe")).ok()? {
                 return None;
@@ -159,13 +165,13 @@ impl OldDaemon {
 
         // A container may have its own installation at the same path.
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
-        let is_of_root = process.status("Uid")?.split_whitespace().next()? == "0";
-        let is_on_host = if is_of_root {
+        let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
+        let is_on_host = if runs_as_root {
             process.shares_namespace("user")
                 && process.shares_namespace("net")
                 && (process.shares_namespace("mnt") || main_process_of_service(&process).is_some())
         } else {
-            kind == Kind::Resolver
+            kind == DaemonKind::Resolver
         };
         // The path may have another project's binary by now.
         let is_replaceable =
@@ -181,10 +187,10 @@ impl OldDaemon {
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
         // A new resolver takes over the sockets of the old one, and ends it.
-        if *kind == Kind::Resolver && process.shares_namespace("user") {
+        if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
             return dns::start_resolver(program).map_err(io::Error::other);
         }
-        if *kind == Kind::Resolver {
+        if *kind == DaemonKind::Resolver {
             Relaunch::of(process, program)?.start()?;
             let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
             return if has_ended { Ok(()) } else { Err(io::Error::other("the new one has not taken over")) };
@@ -219,7 +225,10 @@ fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
 
 /// The systemd service whose main process this is.
 fn main_process_of_service(process: &RunningProcess) -> Option<String> {
-    let unit = process.service().filter(|_| has_systemd())?;
+    let unit = process.service()?;
+    if !has_systemd() {
+        return None;
+    }
     let main = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
     (main.trim() == process.id().to_string()).then_some(unit)
 }

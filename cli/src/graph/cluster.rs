@@ -9,13 +9,13 @@ use crate::output::Length;
 
 /// This host with its `networks`, then the other hosts. [`Length::Short`] omits containers of long lists.
 pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) -> Vec<GraphHost> {
-    let own = GraphHost {
+    let this_host = GraphHost {
         name: status.name.clone().unwrap_or_else(|| "this host".into()),
         details: status.address.iter().map(|address| address.ip().to_string()).collect(),
         networks: networks.to_vec(),
         ..GraphHost::default()
     };
-    [own].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, length))).collect()
+    [this_host].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, length))).collect()
 }
 
 fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
@@ -24,14 +24,14 @@ fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, leng
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     described.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
-    for shared in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
-        let name = &shared.definition.name;
+    for overlay in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
+        let name = &overlay.definition.name;
         if drawn.iter().all(|network| network.name != *name) {
             continue;
         }
 
         let endpoints =
-            shared.endpoints.iter().filter(|located| located.host == host.name && !located.endpoint.is_gateway());
+            overlay.endpoints.iter().filter(|located| located.host == host.name && !located.endpoint.is_gateway());
         let mut network = GraphNetwork {
             name: name.clone(),
             containers: endpoints.map(container).collect(),
@@ -43,9 +43,12 @@ fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, leng
         }
         described.networks.push(network);
 
-        let reported = problems().filter(|problem| problem.vni == Some(shared.vni)).map(|problem| problem.msg.clone());
-        let reasons = reported.chain(host.down.then(|| format!("down, so it is not in {name}")));
-        described.broken_paths.extend(reasons.map(|problem| BrokenPath { network: name.clone(), problem }));
+        let reported = problems().filter(|problem| problem.vni == Some(overlay.vni)).map(|problem| problem.msg.clone());
+        let mut reasons: Vec<String> = reported.collect();
+        if host.down {
+            reasons.push(format!("down, so it is not in {name}"));
+        }
+        described.broken_paths.extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
     if !host.alive && described.broken_paths.is_empty() {

@@ -112,14 +112,16 @@ impl Picture {
 
         let mut body = paths.0;
         for (node, class, lines) in &self.boxes {
-            let (corner, size) = (self.graph.pos(*node).bbox(false).0, self.graph.pos(*node).size(false));
+            let corner = self.graph.pos(*node).bbox(false).0;
+            let size = self.graph.pos(*node).size(false);
             let broken = if lines.iter().any(|(class, _)| *class == "problem") { " broken" } else { "" };
             body.push_str(&format!(
                 "<rect class=\"{class}{broken}\" x=\"{:.0}\" y=\"{:.0}\" width=\"{:.0}\" height=\"{:.0}\" rx=\"5\"/>\n",
                 corner.x, corner.y, size.x, size.y
             ));
             for ((class, line), number) in lines.iter().zip(1..) {
-                let (x, y) = (corner.x + PADDING, corner.y + f64::from(number) * LINE_HEIGHT);
+                let x = corner.x + PADDING;
+                let y = corner.y + f64::from(number) * LINE_HEIGHT;
                 let line = escape(line);
                 body.push_str(&format!(
                     "<text class=\"{class}\" x=\"{x:.0}\" y=\"{y:.0}\" xml:space=\"preserve\">{line}</text>\n"
@@ -127,12 +129,14 @@ impl Picture {
             }
         }
 
-        let (mut start, mut end) = (Point::splat(f64::MAX), Point::splat(f64::MIN));
+        let mut start = Point::splat(f64::MAX);
+        let mut end = Point::splat(f64::MIN);
         for (low, high) in self.graph.iter_nodes().map(|node| self.graph.pos(node).bbox(false)) {
             start = Point::new(start.x.min(low.x - MARGIN), start.y.min(low.y - MARGIN));
             end = Point::new(end.x.max(high.x + MARGIN), end.y.max(high.y + MARGIN));
         }
-        let (Point { x, y }, Point { x: width, y: height }) = (start, end.sub(start));
+        let Point { x, y } = start;
+        let Point { x: width, y: height } = end.sub(start);
         let size = format!("width=\"{width:.0}\" height=\"{height:.0}\"");
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" {size} viewBox=\"{x:.0} {y:.0} {width:.0} {height:.0}\">\n\

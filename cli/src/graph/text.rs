@@ -26,10 +26,15 @@ pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
 fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
-    let details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - 2);
+    let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - 2);
+    if details.is_empty() {
+        // The name needs a line even without details.
+        details.push(String::new());
+    }
+
     let indent = " ".repeat(name.chars().count());
     let mut text = String::new();
-    for (number, line) in [String::new()].iter().take(usize::from(details.is_empty())).chain(&details).enumerate() {
+    for (number, line) in details.iter().enumerate() {
         let name = if number == 0 { style.bold(&name) } else { indent.clone() };
         text.push_str(format!("{name}  {line}").trim_end());
         text.push('\n');

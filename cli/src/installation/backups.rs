@@ -12,7 +12,7 @@ use networks::repair::mark_endpoints::REPLACED;
 use system::file::{self, copy_identity};
 use system::programs::is_own_binary;
 
-use super::transaction::{Content, Transaction, failed, parent};
+use super::transaction::{Content, Transaction, parent};
 
 /// The path of a plugin's backup.
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {
@@ -33,7 +33,7 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
 
         let identity = copy_identity(&metadata);
         if metadata.is_file() && !is_own.contains_key(&identity) {
-            is_own.insert(identity, is_own_binary(path).map_err(|error| failed("read", path, &error))?);
+            is_own.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);
         }
         if is_own.get(&identity) != Some(&true) {
             foreign.push(path);
@@ -76,9 +76,9 @@ pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     for path in plugins {
         let backup = backup_path(path);
         if is_backed_up(path) {
-            file::remove(&backup).map_err(|error| failed("delete", &backup, &error))?;
+            file::remove(&backup).map_err(|error| Error::io("delete", &backup, error))?;
         } else if backup.symlink_metadata().is_ok() && !foreign.contains(&path) {
-            fs::rename(&backup, path).map_err(|error| failed("restore", path, &error))?;
+            fs::rename(&backup, path).map_err(|error| Error::io("restore", path, error))?;
             restored.push(path.clone());
         }
     }

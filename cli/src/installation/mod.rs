@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use system::file;
 
 use backups::{backup_path, foreign_files};
-use transaction::{Content, Transaction, delete_staging, failed, parent, remove_if_empty};
+use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty};
 
 /// The file with the [`Record`], below `share`.
 const RECORD: &str = "cnm/installed.json";
@@ -74,7 +74,7 @@ impl Installation {
             Ok(record) => installation.record = record,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
-                return Err(failed("read", path, &error).with_details("delete it, and run `cnm install` again"));
+                return Err(Error::io("read", path, error).with_details("delete it, and run `cnm install` again"));
             }
         }
         Ok(installation)
@@ -130,7 +130,8 @@ impl Installation {
     /// Installs the items in their order, or nothing. Returns the directories to which it has moved plugins of other
     /// projects.
     pub(crate) fn install(&mut self, items: &[Item<'_>]) -> Result<BTreeSet<PathBuf>, Error> {
-        let (mut plugins, mut files) = (Vec::new(), vec![self.record_file.clone()]);
+        let mut plugins = Vec::new();
+        let mut files = vec![self.record_file.clone()];
         for item in items {
             match item {
                 Item::Plugins { directory, names, .. } | Item::Drivers { directory, names, .. } => {
@@ -155,7 +156,7 @@ impl Installation {
 
         // A killed installation may have left its temporary files there.
         for directory in self.backup_directories() {
-            delete_staging(&directory).map_err(|error| failed("clean", &directory, &error)).unwrap_or_else(warn);
+            delete_staging(&directory).map_err(|error| Error::io("clean", &directory, error)).unwrap_or_else(warn);
         }
         Ok(foreign.into_iter().map(|path| parent(&backup_path(path)).to_owned()).collect())
     }
@@ -172,7 +173,7 @@ impl Installation {
     pub(crate) fn restore_plugins(&self) -> Result<Vec<PathBuf>, Error> {
         let restored = backups::restore(&self.plugins())?;
         for directory in self.backup_directories() {
-            delete_staging(&directory).map_err(|error| failed("clean", &directory, &error))?;
+            delete_staging(&directory).map_err(|error| Error::io("clean", &directory, error))?;
             remove_if_empty(&directory)?;
         }
         Ok(restored)
@@ -200,7 +201,7 @@ impl Installation {
         let directories: BTreeSet<&Path> =
             plugins.iter().chain(&files).chain([&self.record_file]).map(|path| parent(path)).collect();
         for directory in directories {
-            delete_staging(directory).map_err(|error| failed("clean", directory, &error))?;
+            delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
 
         // The command and the record come last, so that it can be run again after a failure.
@@ -239,7 +240,7 @@ impl Item<'_> {
 }
 
 fn remove_file(path: &Path) -> Result<(), Error> {
-    file::remove(path).map_err(|error| failed("delete", path, &error))
+    file::remove(path).map_err(|error| Error::io("delete", path, error))
 }
 
 /// Prints an error that does not fail the command.

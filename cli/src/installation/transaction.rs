@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use cni::{Code, Error};
+use cni::Error;
 use system::file;
 
 /// The subdirectory with the new files, and with links to the old ones.
@@ -79,9 +79,9 @@ impl Transaction {
     pub(super) fn stage(&mut self, path: &Path, content: Content<'_>) -> Result<(), Error> {
         self.try_stage(path, content).map_err(|error| match content {
             Content::Binary(source) | Content::SharedBinary(source) if !source.exists() => {
-                failed("read", source, &error)
+                Error::io("read", source, error)
             }
-            _ => failed("install", path, &error),
+            _ => Error::io("install", path, error),
         })
     }
 
@@ -96,7 +96,8 @@ impl Transaction {
             directory.join(STAGING).join(format!("{prefix}-{}", path.file_name().unwrap_or_default().display()))
         };
 
-        let (new, old) = (temporary("new"), temporary("old"));
+        let new = temporary("new");
+        let old = temporary("old");
         match content {
             Content::Binary(source) => self.copy_binary(source, &new),
             Content::SharedBinary(source) => self.share_binary(source, &new),
@@ -153,7 +154,7 @@ impl Transaction {
     /// Puts the files that are staged so far in their places, in their order.
     pub(super) fn commit(&mut self) -> Result<(), Error> {
         while let Some(Staged { path, new, .. }) = self.staged.get(self.committed) {
-            fs::rename(new, path).map_err(|error| failed("install", path, &error))?;
+            fs::rename(new, path).map_err(|error| Error::io("install", path, error))?;
             self.committed += 1;
         }
         Ok(())
@@ -162,7 +163,7 @@ impl Transaction {
     fn roll_back(&self) -> Result<(), Error> {
         for Staged { path, old, .. } in self.staged[..self.committed].iter().rev() {
             let restored = old.as_ref().map_or_else(|| file::remove(path), |old| fs::rename(old, path));
-            restored.map_err(|error| failed("restore", path, &error))?;
+            restored.map_err(|error| Error::io("restore", path, error))?;
         }
         self.delete_staging()?;
         self.created_directories.iter().rev().try_for_each(|directory| remove_if_empty(directory))
@@ -170,7 +171,7 @@ impl Transaction {
 
     fn delete_staging(&self) -> Result<(), Error> {
         self.directories.iter().try_for_each(|directory| {
-            delete_staging(directory).map_err(|error| failed("delete", &directory.join(STAGING), &error))
+            delete_staging(directory).map_err(|error| Error::io("delete", directory.join(STAGING), error))
         })
     }
 }
@@ -187,7 +188,7 @@ pub(super) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
     const KEPT: [ErrorKind; 4] =
         [ErrorKind::NotFound, ErrorKind::DirectoryNotEmpty, ErrorKind::ResourceBusy, ErrorKind::NotADirectory];
     match fs::remove_dir(directory) {
-        Err(error) if !KEPT.contains(&error.kind()) => Err(failed("delete", directory, &error)),
+        Err(error) if !KEPT.contains(&error.kind()) => Err(Error::io("delete", directory, error)),
         _ => Ok(()),
     }
 }
@@ -195,9 +196,4 @@ pub(super) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
 /// The directory of a file.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
-}
-
-/// The error for a file.
-pub(super) fn failed(verb: &str, path: &Path, error: &io::Error) -> Error {
-    Error::new(Code::Io, format!("cannot {verb} {}: {error}", path.display()))
 }

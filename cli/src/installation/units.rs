@@ -41,7 +41,8 @@ pub(crate) fn start_enabled() -> String {
 /// # Errors
 /// If a unit cannot contain the name of a directory.
 pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path) -> Result<String, Error> {
-    let (bin_text, plugin_text) = (unit_text(bin_dir)?, unit_text(plugin_dir)?);
+    let bin_text = unit_text(bin_dir)?;
+    let plugin_text = unit_text(plugin_dir)?;
     let mut unit = String::new();
     for line in template.lines() {
         if let Some(command) = line.strip_prefix("ExecStart=") {

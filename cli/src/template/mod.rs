@@ -153,7 +153,8 @@ fn functions(template: Template) -> Template {
             Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
         })
         .func("timeFormat", |arguments| {
-            let (created, layout) = (argument(arguments, 0).to_string(), argument(arguments, 1).to_string());
+            let created = argument(arguments, 0).to_string();
+            let layout = argument(arguments, 1).to_string();
             Ok(GoValue::String(time::format(&created, &layout).unwrap_or(created).into()))
         })
         .func("join", |arguments| {
@@ -182,7 +183,8 @@ fn functions(template: Template) -> Template {
             Ok(if found == GoValue::Nil { GoValue::String("".into()) } else { found })
         })
         .func("split", |arguments| {
-            let (text, separator) = (argument(arguments, 0).to_string(), argument(arguments, 1).to_string());
+            let text = argument(arguments, 0).to_string();
+            let separator = argument(arguments, 1).to_string();
             Ok(GoValue::List(text.split(&separator).map(|part| GoValue::String(part.into())).collect()))
         })
 }

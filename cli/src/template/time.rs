@@ -44,7 +44,8 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return None };
     let month_name = MONTHS.get(month.checked_sub(1)?)?;
     let weekday = WEEKDAYS.get(usize::try_from(unix_seconds(time).div_euclid(86_400).rem_euclid(7)).ok()?)?;
-    let (two_digits, hour_of_12) = (|number: usize| format!("{number:02}"), (hour + 11) % 12 + 1);
+    let two_digits = |number: usize| format!("{number:02}");
+    let hour_of_12 = (hour + 11) % 12 + 1;
     let noon = if hour < 12 { "AM" } else { "PM" };
 
     let texts = [

@@ -137,7 +137,8 @@ impl NetworkConfig {
         cni::validate_network_name(&name)?;
         let version = conf.text("cniVersion")?.unwrap_or_default().to_owned();
         let bytes = json!({"cniVersion": version, "name": name, "plugins": [document]}).to_string().into_bytes();
-        let (metadata, file) = (Metadata::parse(&name, &bytes), file.to_owned());
+        let metadata = Metadata::parse(&name, &bytes);
+        let file = file.to_owned();
         Ok(Self {
             name,
             version,
@@ -240,7 +241,8 @@ pub struct Directory {
 pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     networks.iter().find(|network| network.name == argument).or_else(|| {
         let mut by_id = networks.iter().filter(|network| is_prefix_of(argument, &network.metadata.id));
-        by_id.next().filter(|_| by_id.next().is_none())
+        let network = by_id.next()?;
+        if by_id.next().is_some() { None } else { Some(network) }
     })
 }
 
@@ -256,7 +258,7 @@ pub fn find_exact_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> 
 /// Code 5 if the directory cannot be read.
 pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
     let files = files(directory, &["conf", "conflist", "json"]);
-    let files = files.map_err(|error| Error::new(Code::Io, format!("cannot read {}: {error}", directory.display())))?;
+    let files = files.map_err(|error| Error::io("read", directory, error))?;
     Ok(files.into_iter().next())
 }
 
@@ -268,8 +270,7 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 /// # Errors
 /// Code 5 if the directory cannot be read.
 pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
-    let failed =
-        |error| Error::new(Code::Io, format!("cannot read network configurations in {}: {error}", directory.display()));
+    let failed = |error| Error::io("read network configurations in", directory, error);
     let lists = files(directory, &["conflist"]).map_err(failed)?;
     let single_plugins = files(directory, &["conf", "json"]).map_err(failed)?;
 

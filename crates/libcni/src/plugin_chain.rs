@@ -130,7 +130,7 @@ impl<'a> PluginChain<'a> {
     /// Calls DEL of `plugins`, also after a failure. Returns all errors.
     fn del(&self, plugins: &[Plugin], prev_result: Option<&Object>) -> Vec<Error> {
         // DEL gets a result since CNI 0.4.0.
-        let prev_result = prev_result.filter(|_| self.version >= Version::V0_4_0);
+        let prev_result = if self.version >= Version::V0_4_0 { prev_result } else { None };
         plugins.iter().rev().filter_map(|plugin| self.call(Command::Del.as_str(), plugin, prev_result).err()).collect()
     }
 
@@ -139,7 +139,8 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// The first error of a plugin. Code 1 if the CNI version of the network does not have CHECK.
     pub fn check(&self) -> Result<bool, Error> {
-        let (name, version) = (&self.network.name, self.version);
+        let name = &self.network.name;
+        let version = self.version;
         if version < Version::V0_4_0 {
             let msg = format!("network {name} cannot be checked: that needs cniVersion 0.4.0, it has {version}");
             return Err(Error::new(Code::IncompatibleVersion, msg)

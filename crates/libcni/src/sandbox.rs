@@ -121,7 +121,10 @@ impl Sandbox {
 /// Code 11 if another process holds the lock for too long.
 pub fn lock(path: &str) -> Result<Option<File>, Error> {
     let path = Path::new(path);
-    let Some(namespace) = named_netns::is_namespace(path).then(|| File::open(path).ok()).flatten() else {
+    if !named_netns::is_namespace(path) {
+        return Ok(None);
+    }
+    let Ok(namespace) = File::open(path) else {
         return Ok(None);
     };
     lock_sandbox(&namespace).map(Some).map_err(|error| Error::new(Code::TryAgain, error.to_string()))

@@ -37,7 +37,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
     // With `0.0.0.0/24`, Docker asks for any subnet of this size. Each host could get another one.
     let Some(subnet) = request.pool.filter(|subnet| !subnet.network().is_unspecified()) else {
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
-        let examples: Vec<IpNet> = IPV6_EXAMPLE.parse().into_iter().filter(|_| request.v6).collect();
+        let examples: Vec<IpNet> = if request.v6 { IPV6_EXAMPLE.parse().into_iter().collect() } else { Vec::new() };
         let command = command(runtime, &examples, &NetworkSettings::default());
         return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
             .with_details(format!("for example: {command}")));
@@ -77,11 +77,15 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     };
 
     let network = complete(runtime, network)?;
-    requested.map_or(Ok(()), |address| disconnect_earlier_holder(runtime, &network, address))?;
+    if let Some(address) = requested {
+        disconnect_earlier_holder(runtime, &network, address)?;
+    }
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the
     // second one.
-    requested.map_or(Ok(()), |address| release_placeholder(runtime, &network, address))?;
+    if let Some(address) = requested {
+        release_placeholder(runtime, &network, address)?;
+    }
 
     let reservation = reservation(runtime, &network, requested)?;
     let overlay: Overlay = plugin::read_driver(&reservation)?;

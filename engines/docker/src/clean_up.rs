@@ -28,7 +28,8 @@ pub(crate) fn clean_up(runtime: &Runtime) {
 }
 
 fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
-    let (networks, attachments) = (multi_engine::descriptions(runtime)?, runtime.attachments()?);
+    let networks = multi_engine::descriptions(runtime)?;
+    let attachments = runtime.attachments()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
         // The kernel deletes a network namespace a moment after the last process. `prune` keeps a container until then.
         let has_ended = |attachment: &&Attachment| {

@@ -42,17 +42,18 @@ struct SavedEndpoint {
 pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     let Interface { address, address_ipv6, mac_address } = &request.interface;
     let addresses: Vec<IpAddr> = address.iter().chain(address_ipv6).map(|address| address.addr()).collect();
-    let chosen = addresses.first().filter(|_| mac_address.is_empty()).map(|address| Mac::of_ip(*address).to_string());
+    let derived_mac =
+        if mac_address.is_empty() { addresses.first().map(|address| Mac::of_ip(*address).to_string()) } else { None };
     let endpoint = SavedEndpoint {
         addresses,
-        mac: chosen.clone().unwrap_or_else(|| mac_address.clone()),
+        mac: derived_mac.clone().unwrap_or_else(|| mac_address.clone()),
         ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
         sysctls: request.options.get(SYSCTLS).and_then(Value::as_str).map(str::to_owned),
     };
     saved::write(&file(request), &json!(endpoint))?;
 
     // Docker refuses an answer with what it has chosen itself.
-    Ok(chosen.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
+    Ok(derived_mac.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
 }
 
 /// `Join`: connects a container. Docker adds its own interface with the default route, because the answer has no
@@ -61,7 +62,8 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 /// # Errors
 /// Any failure. Then everything that was done is undone.
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
-    let (network, netns) = (network(runtime, request)?, &request.sandbox_key);
+    let network = network(runtime, request)?;
+    let netns = &request.sandbox_key;
     let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
         .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
 

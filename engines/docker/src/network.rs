@@ -68,7 +68,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     let pools: Vec<IpNet> = data.clone().filter_map(|data| data.pool).collect();
     let NetworkSettings { ref options, internal } = request.settings;
     if data.clone().any(|data| data.address_space != DRIVER) {
-        let chosen: Vec<IpNet> = pools.into_iter().filter(|pool| !is_of_docker(pool)).collect();
+        let chosen: Vec<IpNet> = pools.into_iter().filter(|pool| !is_in_dockers_pools(pool)).collect();
         return Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
             .with_details(format!("use: {}", command(runtime, &chosen, &request.settings))));
     }
@@ -103,10 +103,10 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     };
     let subnets = new.to_new_network().subnets;
     // `complete` checks that it has the name of that overlay, too.
-    let mut of_docker = saved::read_all().into_iter().flat_map(|(_, other)| other).flat_map(|other| other.subnets);
-    let existing =
-        find_overlay_with(&networks, &new.subnets).filter(|_| of_docker.all(|subnet| !new.subnets.contains(&subnet)));
-    if let Some(existing) = existing {
+    let mut docker_subnets = saved::read_all().into_iter().flat_map(|(_, other)| other).flat_map(|other| other.subnets);
+    if let Some(existing) = find_overlay_with(&networks, &new.subnets)
+        && docker_subnets.all(|subnet| !new.subnets.contains(&subnet))
+    {
         // Now, because the other program may remove the network before Docker's first container.
         let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
         multi_engine::inherit_options(&mut joined, Origin::Docker, &networks)?;
@@ -138,7 +138,8 @@ fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Resul
             .with_details("remove it in Docker, and create it again with --internal"));
     }
 
-    let (stated, joined) = (cluster_options(&stated.options), cluster_options(&joined.options));
+    let stated = cluster_options(&stated.options);
+    let joined = cluster_options(&joined.options);
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
         if let Some(value) = joined.get(option) {
             let msg =
@@ -292,7 +293,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
 
     // The network may have been removed while this process waited for the lock.
-    let info = info.filter(|_| network.file().exists());
+    let info = if network.file().exists() { info } else { None };
     let info = info.ok_or_else(|| Error::new(Code::Internal, format!("Docker has no network {}", network.id)))?;
     let name = &info.name;
     cni::validate_network_name(name).map_err(|_| {
@@ -342,7 +343,7 @@ pub fn learn_name(runtime: &Runtime, name: &str) {
 }
 
 /// Whether Docker's own IPAM driver has chosen a subnet.
-fn is_of_docker(subnet: &IpNet) -> bool {
+fn is_in_dockers_pools(subnet: &IpNet) -> bool {
     DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))
 }
 

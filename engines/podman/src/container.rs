@@ -46,7 +46,9 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     let connected = connector.connect(&network, &attachment, |result| {
         let mut result = parse_result(&result, network.known_version()?)?;
         keep_search_domains_of_host(driver, &mut result.dns.search);
-        host_name.map_or(Ok(()), |name| name_host_interface(&attachment, &result, name))?;
+        if let Some(name) = host_name {
+            name_host_interface(&attachment, &result, name)?;
+        }
         status(&result, ifname)
     });
     if connected.is_err() {
@@ -72,7 +74,8 @@ fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
 
 /// The error if podman has chosen the name of an interface that exists. `holder` is its attachment to another network.
 fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
-    let (container, ifname) = (&request.container_name, &request.network_options.interface_name);
+    let container = &request.container_name;
+    let ifname = &request.network_options.interface_name;
     let advice = match holder {
         // podman keeps the network of a failed `podman network connect` in its list.
         Some(Attachment { network, .. }) => format!(
@@ -134,8 +137,8 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 /// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other
 /// hosts.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
-    let stays = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
-    if stays || runtime.cache.has_attachment_to(network) {
+    let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
+    if keeps_links || runtime.cache.has_attachment_to(network) {
         return Ok(());
     }
     // No container must be connected to the bridge between the search for its ports and its deletion.
@@ -166,12 +169,21 @@ fn capabilities(request: &Request) -> Object {
     let options = &request.network_options;
     let ports: Vec<Value> = request.port_mappings.iter().flatten().flat_map(|ports| ports.to_capability()).collect();
     let mut capabilities = Object::new();
-    let mut set = |name: &str, value: Option<Value>| {
-        capabilities.extend(value.map(|value| (name.to_owned(), value)));
-    };
-    set("ips", options.static_ips.as_ref().filter(|ips| !ips.is_empty()).map(|ips| json!(ips)));
-    set("mac", options.static_mac.as_ref().filter(|mac| !mac.is_empty()).map(|mac| json!(mac)));
-    set("portMappings", Some(ports).filter(|ports| !ports.is_empty()).map(Value::Array));
-    set("aliases", options.aliases.as_ref().map(|aliases| json!({request.network.name.as_str(): aliases})));
+    if let Some(ips) = &options.static_ips
+        && !ips.is_empty()
+    {
+        capabilities.insert("ips".into(), json!(ips));
+    }
+    if let Some(mac) = &options.static_mac
+        && !mac.is_empty()
+    {
+        capabilities.insert("mac".into(), json!(mac));
+    }
+    if !ports.is_empty() {
+        capabilities.insert("portMappings".into(), Value::Array(ports));
+    }
+    if let Some(aliases) = &options.aliases {
+        capabilities.insert("aliases".into(), json!({request.network.name.as_str(): aliases}));
+    }
     capabilities
 }

@@ -6,7 +6,7 @@
 
 use std::io::{self, Write};
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::runtime::Runtime;
 use networks::new_network::Driver;
 use serde_json::Value;
@@ -25,8 +25,7 @@ pub(crate) const SETUP: &str = "setup-in-second-process";
 pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]) -> Result<(), Error> {
     let program = own_path().ok_or_else(|| Error::internal("the path of this program is unknown"))?;
     let call = Call { arguments: &[SETUP, netns], stdin: input, outlives_parent: true, ..Call::new(program) };
-    let output =
-        run(&call).map_err(|error| Error::new(Code::Io, format!("cannot start {}: {error}", program.display())))?;
+    let output = run(&call).map_err(|error| Error::io("start", program, error))?;
     // Warnings, which podman shows. Ignore errors: there is no other place for them.
     let _ = io::stderr().write_all(&output.stderr);
     let request = parse(input)?;

@@ -79,11 +79,15 @@ impl DriverOptions {
 
     /// Checks that no sysctl deletes the container's IPv6 addresses of the network.
     fn check_ipv6(&self, network: &NetworkConfig) -> Result<(), Error> {
+        if !has_family(network, Family::V6) {
+            return Ok(());
+        }
+
         let disables_ipv6 = |(name, value): &(&String, &Value)| {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"
         };
-        match self.sysctls.iter().find(disables_ipv6).filter(|_| has_family(network, Family::V6)) {
+        match self.sysctls.iter().find(disables_ipv6) {
             None => Ok(()),
             Some((name, _)) => Err(Error::config(format!(
                 "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",

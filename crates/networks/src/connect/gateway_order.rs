@@ -65,7 +65,8 @@ impl<'a> GatewayOrder<'a> {
             for (other_route, (other, other_priority)) in &routes {
                 let is_before = other_route.family == route.family && other_route.priority <= route.priority;
                 if is_before && other_priority < priority && [*wanted, *other].contains(&self.attachments[0].0) {
-                    let (wanted, other) = (&wanted.network, &other.network);
+                    let wanted = &wanted.network;
+                    let other = &other.network;
                     let msg = format!(
                         "the default route of {other} is before that of {wanted}, whose --gw-priority is higher"
                     );

@@ -44,7 +44,10 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
             result.is_err_and(|error| error.kind() == AddrInUse)
         };
 
-        let host_ip = text("hostIP").parse::<IpAddr>().ok().or(default.filter(|_| text("hostIP").is_empty()));
+        let host_ip = match text("hostIP").as_str() {
+            "" => default,
+            address => address.parse().ok(),
+        };
         let is_same = |other: &&HeldPort<'_>| other.port.port == port && other.port.protocol.as_str() == protocol;
         if let Some(other) = held.iter().filter(is_same).find(|other| other.is_at(host_ip)) {
             let msg = format!(

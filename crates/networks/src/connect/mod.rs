@@ -146,7 +146,8 @@ fn check_none(
 /// Checks that the addresses on the command line are in a subnet of the network, and no container on this host has
 /// them.
 fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attachment]) -> Result<(), Error> {
-    let (name, subnets) = (&network.name, network.ip_subnets());
+    let name = &network.name;
+    let subnets = network.ip_subnets();
     for ip in ips {
         // Another IPAM plugin than host-local may have its subnets elsewhere.
         if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.contains(ip)) {
@@ -216,8 +217,9 @@ fn add_settings(
         None => {}
     }
 
-    if accepts("aliases") || network.has_plugin(PluginKind::Dnsname) {
-        name.into_iter().for_each(|name| add_argument(POD_NAME, name));
+    let has_container_dns = accepts("aliases") || network.has_plugin(PluginKind::Dnsname);
+    if has_container_dns && let Some(name) = name {
+        add_argument(POD_NAME, name);
     }
     if accepts("aliases") {
         if !options.aliases.is_empty() {
@@ -242,7 +244,8 @@ fn remove_earlier_attachment(
     earlier: &Attachment,
     prefix: &str,
 ) -> Result<(), Error> {
-    let (Attachment { network, ifname, .. }, sandbox) = (earlier, &target.selector.sandbox);
+    let Attachment { network, ifname, .. } = earlier;
+    let sandbox = &target.selector.sandbox;
     if *network == target.network && earlier.result.is_none() {
         // A command was killed during ADD.
         return connector.remove_stale(earlier);

@@ -29,7 +29,8 @@ const RESOLVER: &str = "127.0.0.11";
 /// Writes the files of the sandbox at `netns` for those of `attachments` that are its own, or deletes them if these
 /// name no DNS server. A failure is a warning, because the sandbox is connected.
 pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
-    let (name, sandbox) = (short_name(netns), Sandbox::at(netns));
+    let name = short_name(netns);
+    let sandbox = Sandbox::at(netns);
     if name.is_empty() || name.contains('/') || is_in_user_namespace() {
         return;
     }
@@ -47,19 +48,22 @@ pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator
 /// Updates the files that `cnm connect` has written for any sandbox, after networks or connections were removed.
 pub fn update_all(runtime: &Runtime) {
     let mut names = file::file_names(Path::new(DIRECTORY)).unwrap_or_default();
-    names.retain(|name| !own_files(&Path::new(DIRECTORY).join(name)).is_empty());
+    names.retain(|name| !generated_files(&Path::new(DIRECTORY).join(name)).is_empty());
     if !names.is_empty()
         && let Ok(attachments) = runtime.attachments()
     {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
-            update(runtime, &path.to_string_lossy(), attachments.iter().filter(|_| path.exists()));
+            let attachments = if path.exists() { attachments.as_slice() } else { &[] };
+            update(runtime, &path.to_string_lossy(), attachments);
         }
     }
 }
 
 /// The content of `resolv.conf`. `None` if no result has a DNS server.
 fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<String> {
-    let (mut servers, mut search, mut options) = (Vec::new(), Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut search = Vec::new();
+    let mut options = Vec::new();
     for result in attachments.filter_map(|attachment| parse_result(attachment.result.as_ref()?, Version::V0_1_0).ok()) {
         let dns = result.dns;
         add_new(&mut servers, dns.nameservers);
@@ -93,12 +97,15 @@ fn nsswitch_conf(of_host: &str) -> String {
 
 fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
     let mut files = vec![(RESOLV_CONF, resolv_conf.to_owned())];
-    files.extend(fs::read_to_string("/etc/nsswitch.conf").ok().map(|text| (NSSWITCH_CONF, nsswitch_conf(&text))));
+    if let Ok(text) = fs::read_to_string("/etc/nsswitch.conf") {
+        files.push((NSSWITCH_CONF, nsswitch_conf(&text)));
+    }
 
-    let own = own_files(directory);
+    let generated = generated_files(directory);
     for (name, text) in files {
-        let (path, text) = (directory.join(name), format!("{HEADER}{text}"));
-        if own.contains(&path) {
+        let path = directory.join(name);
+        let text = format!("{HEADER}{text}");
+        if generated.contains(&path) {
             // In place, because running programs have mounted this file.
             fs::write(&path, text)?;
         } else if path.symlink_metadata().is_err() {
@@ -111,16 +118,19 @@ fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
 }
 
 fn delete(directory: &Path) -> io::Result<()> {
-    let own = own_files(directory);
-    own.iter().try_for_each(|path| file::remove(path))?;
-    match if own.is_empty() { Ok(()) } else { fs::remove_dir(directory) } {
+    let generated = generated_files(directory);
+    generated.iter().try_for_each(|path| file::remove(path))?;
+    if generated.is_empty() {
+        return Ok(());
+    }
+    match fs::remove_dir(directory) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(()),
         removed => removed,
     }
 }
 
 /// The files of a sandbox that cnm has written.
-fn own_files(directory: &Path) -> Vec<PathBuf> {
+fn generated_files(directory: &Path) -> Vec<PathBuf> {
     let paths = [RESOLV_CONF, NSSWITCH_CONF].into_iter().map(|name| directory.join(name));
     paths.filter(|path| fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADER))).collect()
 }

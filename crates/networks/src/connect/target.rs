@@ -51,7 +51,8 @@ impl<'a> ResolvedSelector<'a> {
         let network = store::network_name(runtime, &selector.network);
         let argument = &selector.sandbox;
         let mut sandbox = Sandbox::from_argument(argument)?;
-        let (mut container_id, mut container_ifname) = (sandbox.container_id(), None);
+        let mut container_id = sandbox.container_id();
+        let mut container_ifname = None;
         let mut container_name = Some(short_name(argument)).filter(|name| !name.contains('/')).map(str::to_owned);
         if !argument.contains('/')
             && !Path::new(&sandbox.path).exists()
@@ -83,7 +84,8 @@ impl<'a> ResolvedSelector<'a> {
     pub(crate) fn check_container(&self) -> Result<(), Error> {
         match &self.container_ifname {
             Some(ifname) if !self.sandbox.has_interface(ifname)? => {
-                let (name, path) = (&self.selector.sandbox, &self.sandbox.path);
+                let name = &self.selector.sandbox;
+                let path = &self.sandbox.path;
                 Err(Error::new(
                     Code::UnknownContainer,
                     format!("container {name} does not run: {path} has no {ifname}"),
