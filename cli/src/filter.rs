@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_are_those_of_docker() {
+    fn filters_work_as_in_docker() {
         let labels = json!({"team": "shop", "tier": "front"});
         let list = json!({"name": "web", "args": {"podman_labels": labels}, "plugins": [{"type": "vxlan-overlay"}]});
         let network = NetworkConfig::from_list(list.to_string().as_bytes(), Path::new("/x/web.conflist")).unwrap();

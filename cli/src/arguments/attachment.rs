@@ -21,7 +21,7 @@ Options of the interface (--driver-opt):
   com.docker.network.endpoint.sysctls       like net.ipv4.conf.IFNAME.log_martians=1, with commas
                                             between several
 
-For a sandbox, it writes resolv.conf and nsswitch.conf to /etc/netns/SANDBOX, where `ip netns exec`
+For a sandbox, cnm writes resolv.conf and nsswitch.conf to /etc/netns/SANDBOX, where `ip netns exec`
 finds them.
 
 Examples:

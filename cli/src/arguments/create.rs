@@ -21,14 +21,14 @@ Without --subnet, the network gets the next free subnet of the pools in /etc/cni
 The same file can have options for all new networks of a driver:
   default-network-opts.bridge.mtu = \"1400\"
 
-Driver options (-o). Names in one line mean the same: those of Docker, podman and the plugins.
+Driver options (-o). Names on one line are synonyms from Docker, podman and the CNI plugins.
   all drivers
     mtu, com.docker.network.driver.mtu
-    metric                                     of the default route
+    metric                                     metric of the default route
     no_default_route
     com.docker.network.enable_ipv4             like --ipv4
     com.docker.network.enable_ipv6             like --ipv6
-    com.docker.network.container_iface_prefix  how names of interfaces of `cnm connect` begin
+    com.docker.network.container_iface_prefix  prefix of interface names for `cnm connect`
   bridge, overlay
     com.docker.network.bridge.name, bridge
     com.docker.network.bridge.enable_icc, icc
@@ -37,7 +37,7 @@ Driver options (-o). Names in one line mean the same: those of Docker, podman an
     com.docker.network.bridge.gateway_mode_ipv6, gatewayModeIPv6
     com.docker.network.bridge.trusted_host_interfaces
     com.docker.network.bridge.host_binding_ipv4   the address at which ports are published
-    com.docker.network.host_ipv4, outbound_addr4  the address of the host that others see
+    com.docker.network.host_ipv4, outbound_addr4  source address of outbound traffic
     com.docker.network.host_ipv6, outbound_addr6
     isolate                 false: other networks reach all ports
     acceptPublishedPorts    whether published ports are opened in a firewall that drops by default
@@ -48,7 +48,7 @@ Driver options (-o). Names in one line mean the same: those of Docker, podman an
   bridge
     vlan
     vrf
-    mode                    unmanaged: use a bridge that exists, with a LAN behind it
+    mode                    unmanaged: use an existing bridge that is connected to a LAN
   macvlan
     parent, master
     mode, macvlan_mode

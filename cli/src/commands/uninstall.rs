@@ -70,7 +70,11 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
     let restored = restored.iter().map(|path| format!("restored {}\n", path.display()));
     let kept = installation.remaining_backups().into_iter();
     restored
-        .chain(kept.map(|path| format!("kept {}, because a newer plugin has its place\n", path.display())))
+        .chain(
+            kept.map(|path| {
+                format!("kept {}, because another installer has replaced the plugin since\n", path.display())
+            }),
+        )
         .collect()
 }
 

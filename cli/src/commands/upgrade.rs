@@ -193,7 +193,11 @@ impl OldDaemon {
         if *kind == DaemonKind::Resolver {
             Relaunch::of(process, program)?.start()?;
             let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
-            return if has_ended { Ok(()) } else { Err(io::Error::other("the new one has not taken over")) };
+            return if has_ended {
+                Ok(())
+            } else {
+                Err(io::Error::other("the new resolver has not taken over its sockets"))
+            };
         }
         if let Some(unit) = main_process_of_service(process) {
             return systemctl(&["restart", &unit]).map(drop);

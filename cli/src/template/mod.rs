@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_are_those_of_docker() {
+    fn templates_work_as_in_docker() {
         for (format, expected) in [
             ("[{{pad .Name 1 2}}]", "[ web  ]\n[ database  ]\n"),
             ("{{.Label `com.example.my-team`}}", "a,b\na,b\n"),

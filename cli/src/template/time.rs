@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layouts_are_those_of_go() {
+    fn layouts_work_as_in_go() {
         let time = go_time("2026-12-08T16:38:09Z");
         for (layout, expected) in [
             ("2006-01-02T15:04:05.999999999Z07:00", "2026-12-08T16:38:09Z"),

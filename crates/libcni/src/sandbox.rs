@@ -178,7 +178,7 @@ mod tests {
 
     /// `printf %s /var/run/netns/testing | sha512sum | cut -c1-20`
     #[test]
-    fn the_container_id_is_that_of_cnitool() {
+    fn the_container_id_matches_cnitool() {
         let sandbox = Sandbox::from_argument("/var/run/netns/testing").unwrap();
         assert_eq!(sandbox.container_id(), "cnitool-77383ca0a0715733ca6f");
     }

@@ -95,7 +95,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
     let result = HostLocal.add(&reservation.with_ipam(ipam))?;
     let address = result.ips.first().map(|ip| ip.address.addr());
-    let address = address.ok_or_else(|| Error::internal(format!("host-local has no address of {subnet}")))?;
+    let address = address.ok_or_else(|| Error::internal(format!("host-local has returned no address in {subnet}")))?;
     Ok(json!({"Address": with_prefix(address, subnet)}))
 }
 

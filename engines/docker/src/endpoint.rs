@@ -152,6 +152,9 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
-    let missing = || Error::new(Code::InvalidConfig, format!("{DRIVER} has no network {id}"));
+    let missing = || {
+        Error::new(Code::InvalidConfig, format!("{DRIVER} has no network {id}"))
+            .with_details("remove the network with `docker network rm`, and create it again")
+    };
     network.ok_or_else(missing)?.to_cni(&runtime.config_dir)
 }

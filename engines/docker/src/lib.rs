@@ -51,7 +51,7 @@ pub fn run() -> ExitCode {
 
 fn serve() -> Result<(), Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
-    let failed = |error: io::Error| Error::new(Code::Io, format!("the connection with Docker: {error}"));
+    let failed = |error: io::Error| Error::new(Code::Io, format!("cannot communicate with Docker: {error}"));
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     if connection.local_addr().is_err() {
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))

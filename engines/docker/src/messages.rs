@@ -18,7 +18,7 @@ pub const DRIVER: &str = "cnm-overlay";
 /// If a field has another type.
 pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
     T::deserialize(without_empty_fields(document))
-        .map_err(|error| Error::new(Code::Decoding, format!("the JSON of Docker is not valid: {error}")))
+        .map_err(|error| Error::new(Code::Decoding, format!("Docker has sent unexpected JSON: {error}")))
 }
 
 /// Removes the fields that are `null`, and the addresses that are empty strings, so that they get their defaults.

@@ -47,7 +47,7 @@ const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
             "outbound_addr6",
             "com.docker.network.bridge.trusted_host_interfaces",
         ],
-        "containers reach other machines through the network docker_gwbridge: create that with the option",
+        "containers reach other machines through the network docker_gwbridge: set the option on that network",
     ),
     (
         &[INTERFACE_PREFIX],
@@ -75,7 +75,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     check_options(options)?;
     if let Some([first, second]) = pools.windows(2).find(|two| two[0].addr().is_ipv4() == two[1].addr().is_ipv4()) {
         return Err(Error::config(format!(
-            "subnets {first} and {second}: an overlay has one subnet of IPv4 and one of IPv6"
+            "subnets {first} and {second}: an overlay can have only one IPv4 and one IPv6 subnet"
         ))
         .with_details("use one larger subnet"));
     }
@@ -199,7 +199,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         Ok(Some(network)) => remove(runtime, &network)?,
         Ok(None) => {}
         Err(error) => {
-            eprintln!("{error}; it is deleted, and `cnm prune` removes what is left of the network");
+            eprintln!("{error}; deleting this file; run `cnm prune` to remove the network's stale state");
             if let Some(network) = from_attachments(runtime, &request.id)? {
                 remove_forgotten(runtime, &network)?;
             }

@@ -38,7 +38,7 @@ fn an_answer_of_docker_is_read() {
 }
 
 #[test]
-fn a_container_has_the_names_and_ports_that_docker_tells() {
+fn a_container_has_the_names_and_ports_that_docker_reports() {
     let container = json!({
         "Id": "77f2a2", "Name": "/web",
         "NetworkSettings": {

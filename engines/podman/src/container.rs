@@ -79,7 +79,7 @@ fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
     let advice = match holder {
         // podman keeps the network of a failed `podman network connect` in its list.
         Some(Attachment { network, .. }) => format!(
-            "podman does not know the interfaces of `cnm connect`; give it another name, then try again: podman network \
+            "podman does not know the interfaces of `cnm connect`; rename the interface, then try again: podman network \
              disconnect {} {container} && cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
             request.network.name
         ),

@@ -32,7 +32,7 @@ const OPTION: &str = "cnm.";
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
     check_driver(driver)?;
     let mut network: PodmanNetwork = serde_json::from_value(request.clone())
-        .map_err(|error| Error::config(format!("podman's description of the network: {error}")))?;
+        .map_err(|error| Error::config(format!("cannot parse podman's description of the network: {error}")))?;
     let mut document = NetworkDocument::new(request);
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION) {

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 
 /// Parses a document of netavark.
 pub(crate) fn parse<T: DeserializeOwned>(input: &[u8]) -> Result<T, Error> {
-    serde_json::from_slice(input)
-        .map_err(|error| Error::new(Code::Decoding, format!("the request on stdin is not that of netavark 1: {error}")))
+    serde_json::from_slice(input).map_err(|error| {
+        Error::new(Code::Decoding, format!("the request on stdin does not follow netavark's plugin API 1: {error}"))
+    })
 }
 
 /// The input of `setup` and `teardown`: a container and one of its networks.

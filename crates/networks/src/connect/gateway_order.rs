@@ -68,7 +68,7 @@ impl<'a> GatewayOrder<'a> {
                     let wanted = &wanted.network;
                     let other = &other.network;
                     let msg = format!(
-                        "the default route of {other} is before that of {wanted}, whose --gw-priority is higher"
+                        "the default route of {other} takes precedence over {wanted}, whose --gw-priority is higher"
                     );
                     return Ok(Some(Error::new(DIFFERENCE, msg)));
                 }

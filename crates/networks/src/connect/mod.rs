@@ -156,7 +156,8 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
         }
         let mut holders = attached_to(attachments, name).filter(|other| other.ips().any(|address| address == *ip));
         if let Some(holder) = holders.find(|holder| Locator::default().netns_state(holder) != NetnsState::Deleted) {
-            return Err(Error::config(format!("{} has the address {ip} already", container::describe(holder))));
+            return Err(Error::config(format!("{} has the address {ip} already", container::describe(holder)))
+                .with_details("choose another address, or disconnect that container"));
         }
     }
     Ok(())
@@ -177,7 +178,7 @@ fn add_settings(
     let Attachment { args, capabilities, .. } = attachment;
     for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
         let advice = if capability == "portMappings" {
-            "to publish ports, use a network with the plugin portmap, as `cnm network create NAME` creates it"
+            "to publish ports, use a network with the plugin portmap, for example one from `cnm network create NAME`"
                 .to_owned()
         } else {
             format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
@@ -337,7 +338,7 @@ fn unsaved_attachment(
     let sandbox = &target.selector.sandbox;
     if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
         return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
-            .with_details("`cnm prune` removes what is left of deleted ones"));
+            .with_details("`cnm prune` removes the stale state of deleted containers and sandboxes"));
     }
     Ok(Attachment { config, ..target.attachment(ifname) })
 }

@@ -42,10 +42,10 @@ impl Publish {
         let host_ports = parts.next().filter(|ports| !matches!(*ports, "" | "0")).map(parse_ports).transpose()?;
         let host_ip = parts.next().filter(|address| !address.is_empty()).map(|address| {
             let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
-            bare.parse().map_err(|_| format!("{address} is no IP address"))
+            bare.parse().map_err(|_| format!("{address} is not an IP address"))
         });
         if container_ports.len() > 1 && host_ports.as_ref().is_some_and(|ports| ports.len() != container_ports.len()) {
-            return Err("the two ranges must have the same number of ports".into());
+            return Err("the host range and the container range must have the same number of ports".into());
         }
         Ok(Self { host_ip: host_ip.transpose()?, host_ports, container_ports, protocol })
     }
@@ -91,7 +91,7 @@ pub(super) fn add_ports(
     }
     if !network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == "portMappings")) {
         return Err(Error::config(format!("--publish: network {} cannot publish ports", network.name))
-            .with_details("use a network with the plugin portmap, as `cnm network create NAME` creates it"));
+            .with_details("use a network with the plugin portmap, for example one from `cnm network create NAME`"));
     }
 
     let mut added = mappings(attachment).to_vec();

@@ -90,7 +90,7 @@ impl<'a> ResolvedSelector<'a> {
                     Code::UnknownContainer,
                     format!("container {name} does not run: {path} has no {ifname}"),
                 )
-                .with_details("`cnm prune` removes what is left of deleted containers"))
+                .with_details("`cnm prune` removes the stale state of deleted containers"))
             }
             _ => Ok(()),
         }

@@ -96,7 +96,7 @@ fn errors_have_netavarks_format() {
     let routes = json!([{"destination": "10.1.0.0/16", "route_type": "throw"}]);
     let with_route = json!({"name": "web", "id": "0123", "driver": "cnm-bridge", "routes": routes}).to_string();
     for (command, input, expected) in [
-        ("create", "{", "the request on stdin is not that of netavark 1"),
+        ("create", "{", "the request on stdin does not follow netavark's plugin API 1"),
         ("create", &with_route, "--route 10.1.0.0/16: the route has no gateway"),
         ("setup /run/netns/missing", &request(), "there is no network namespace at /run/netns/missing"),
         ("setup /run/netns/one", "{}", "missing field"),
