@@ -13,16 +13,16 @@ use networks::properties::{driver, scope};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Filter {
     Driver(String),
-    /// The beginning of the id.
+    /// A prefix of the network's id.
     Id(String),
-    /// A label with this key, and with this value if there is one.
+    /// The network has a label with this key, and with this value if a value is given.
     Label(String, Option<String>),
     /// No such label: `label!=KEY`.
     WithoutLabel(String, Option<String>),
-    /// A regular expression, as in Docker: `we` is a part of the name, `^web$` the whole name.
+    /// A regular expression for the name, as in Docker: `we` matches a substring, and `^web$` the whole name.
     Name(String),
     Scope(String),
-    /// Whether the network is not built in.
+    /// `type=custom` (true) or `type=builtin` (false).
     Custom(bool),
     /// Whether no container is connected.
     Dangling(bool),
@@ -67,7 +67,7 @@ impl Filter {
 
     fn matches(&self, network: &NetworkConfig, usage: Usage) -> bool {
         match self {
-            // Docker has the driver "null", and our plugin the name "none".
+            // Also match the plugin's name, which can differ from Docker's driver name: `none` for `null`.
             Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
             Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),
@@ -75,7 +75,7 @@ impl Filter {
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
             Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
-            // The built-in networks are never dangling, so that `cnm rm` accepts the result.
+            // Built-in networks never count as dangling, so that the filtered list can be passed to `cnm rm`.
             Self::Dangling(dangling) => (usage == Usage::InUse || network.is_built_in()) != *dangling,
             Self::Until(time) => network.modified().is_some_and(|created| created < *time),
         }
@@ -86,7 +86,8 @@ fn has_label(network: &NetworkConfig, key: &str, value: Option<&str>) -> bool {
     network.metadata.labels.get(key).is_some_and(|found| value.is_none_or(|value| value == found))
 }
 
-/// Whether a network is selected: by all labels, and by at least one of the other filters of each kind.
+/// Whether a network passes the filters. All label filters must match. Of several filters with any other key, one match
+/// is enough.
 pub(crate) fn is_selected(filters: &[Filter], network: &NetworkConfig, usage: Usage) -> bool {
     filters.iter().all(|filter| match filter {
         Filter::Label(..) | Filter::WithoutLabel(..) => filter.matches(network, usage),
@@ -100,7 +101,7 @@ pub(crate) fn is_selected(filters: &[Filter], network: &NetworkConfig, usage: Us
 /// Parses a time like `2026-12-18T16:00:00Z`, or how long ago it was, like `24h`.
 fn parse_time(text: &str) -> Result<SystemTime, String> {
     let ago = || SystemTime::now().checked_sub(humantime::parse_duration(text).ok()?);
-    // Not without a time zone: Docker then uses the local one, which is unknown here.
+    // Require a time zone: without one, Docker uses the local zone, which cnm does not know.
     humantime::parse_rfc3339(text)
         .ok()
         .or_else(ago)

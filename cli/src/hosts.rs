@@ -4,7 +4,7 @@ use agent_protocol::status::{Host, TestedPort};
 
 use crate::output::{Style, cell};
 
-/// The state of a host's agent.
+/// Returns the state of a host's agent.
 pub(crate) fn agent_state(host: &Host) -> &'static str {
     match host {
         Host { alive: true, .. } => "running",
@@ -13,12 +13,12 @@ pub(crate) fn agent_state(host: &Host) -> &'static str {
     }
 }
 
-/// `2.1 ms`. Empty if the host has not answered.
+/// Formats the round-trip time to a host, like `2.1 ms`. Empty if the host has not answered.
 pub(crate) fn round_trip(host: &Host) -> String {
     host.round_trip_seconds.map(|seconds| format!("{:.1} ms", seconds * 1000.0)).unwrap_or_default()
 }
 
-/// `4.0 s ago`, `7 min ago` or `5 h ago`.
+/// Formats the time since the last contact with a host, like `4.0 s ago`, `7 min ago` or `5 h ago`.
 pub(crate) fn last_contact(seconds: f64) -> String {
     match seconds {
         0.0..120.0 => format!("{seconds:.1} s ago"),
@@ -27,7 +27,7 @@ pub(crate) fn last_contact(seconds: f64) -> String {
     }
 }
 
-/// A table of hosts whose ports were tested.
+/// Returns a table of hosts with the results of their VXLAN port tests.
 pub(crate) fn tested_table(hosts: &[Host], style: Style) -> String {
     let rows: Vec<_> = hosts.iter().map(tested_row).collect();
     style.table(["HOST", "ADDRESS", "AGENT", "ROUND TRIP", "VXLAN PORT", "PATH MTU", "VERSION"], &rows)

@@ -10,7 +10,7 @@ use model::Protocol;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PublishedPort {
     pub(crate) network: String,
-    /// `8080/tcp`
+    /// The port and its protocol, like `8080/tcp`.
     pub(crate) port: String,
     /// The containers that have the port, each with its host.
     pub(crate) containers: Vec<String>,
@@ -38,7 +38,7 @@ impl PortEntry<'_> {
 /// The shortest range of ports that [`port_rows`] shows in one row.
 const MIN_RANGE: usize = 17;
 
-/// The ports in the answer of `overlay-agent`.
+/// Returns the ingress ports in the status of `overlay-agent`.
 pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
     let port = |((network, port, protocol), containers): ((&str, u16, u8), Vec<String>)| PublishedPort {
         network: network.to_owned(),
@@ -48,10 +48,11 @@ pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
     containers_by_port(status, |_, _| "").into_iter().map(port).collect()
 }
 
-/// Network, port and containers of each port or long range, with the reason why a container gets no connections.
+/// Returns a table row (network, port, containers) for each ingress port or long port range. Marks containers that are
+/// drained or not listening.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
-        // A server that listens in one family only is not closed.
+        // A container counts as listening if it listens on IPv4 or on IPv6.
         let mut families =
             endpoint.ports.range(lower_bound(port)..).take_while(|other| lower_bound(other) == lower_bound(port));
         match (endpoint.drained, families.all(|port| port.closed)) {
@@ -79,12 +80,14 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     rows.into_values().collect()
 }
 
-/// The lowest value that a port of the hosts can have in the ports of an endpoint.
+/// Returns the smallest `IngressPort` with the same protocol and host port, as the start of a range query in a sorted
+/// set.
 fn lower_bound(port: &IngressPort) -> IngressPort {
     IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
 }
 
-/// The containers by network, port and protocol, each with its host and a remark.
+/// Groups the containers by (network, port, protocol). Each container is formatted as its name, its host and its
+/// `remark`.
 fn containers_by_port(
     status: &Status,
     remark: impl Fn(&Endpoint, &IngressPort) -> &'static str,

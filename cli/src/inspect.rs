@@ -17,14 +17,13 @@ use serde_json::{Map, Value, json};
 use crate::output::Length;
 use crate::template::{LABEL, go_time};
 
-/// Docker's word for the scope of networks on several hosts. Those of cnm do not need Swarm, so `cnm ls` says
-/// "cluster".
+/// Returns a network's scope in Docker's terms. Docker says "swarm" where `cnm ls` says "cluster".
 fn scope_of_docker(network: &NetworkConfig) -> &'static str {
     if scope(network) == "cluster" { "swarm" } else { "local" }
 }
 
-/// The fields of a network for `cnm ls --format`. `Subnets` and `Endpoints` are not in Docker. `endpoints` is unknown
-/// without root.
+/// Returns a network's fields for `cnm ls --format`: Docker's fields, plus `Subnets` and `Endpoints`. `endpoints` is
+/// `None` without root.
 pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length: Length) -> Value {
     let metadata = &network.metadata;
     let labels: Vec<String> = metadata.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -44,8 +43,8 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
     })
 }
 
-/// The JSON of `docker network inspect` for a network, with its endpoints and its CNI configuration. `endpoints` is
-/// unknown without root.
+/// Returns a network's JSON as in `docker network inspect`, plus its endpoints and CNI configuration. `endpoints` is
+/// `None` without root.
 pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -98,7 +97,8 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     }
 }
 
-/// One entry for each subnet. It has several ranges if containers do not get some addresses between them.
+/// Returns the entries of `IPAM.Config`, one for each subnet. Several address ranges in one subnet are merged into one
+/// entry.
 fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
     let mut configs = Vec::new();
@@ -121,7 +121,8 @@ fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
 fn ipam_config(network: &NetworkConfig, range: &AddressRange<'_>, last: &AddressRange<'_>) -> Value {
     let mut config = json!({"Subnet": range.subnet});
     let subnet = range.subnet.parse::<IpNet>().ok();
-    // The default of host-local. Each host of an overlay has its own gateway.
+    // host-local's default gateway is the subnet's first address. Overlays show none, because each host has its own
+    // gateway.
     let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
     let default_gateway = if has_default { subnet.and_then(first_address) } else { None };
     if let Some(gateway) = range.gateway.or(default_gateway) {
@@ -138,7 +139,7 @@ fn ipam_config(network: &NetworkConfig, range: &AddressRange<'_>, last: &Address
     config
 }
 
-/// The containers of a network by their ids. A container that has several interfaces is listed with the first one.
+/// Returns a network's containers, keyed by id. A container with several interfaces is listed with its first interface.
 fn containers(endpoints: &[&Attachment]) -> Value {
     let mut containers = Map::new();
     for endpoint in endpoints {
@@ -158,7 +159,7 @@ fn containers(endpoints: &[&Attachment]) -> Value {
     Value::Object(containers)
 }
 
-/// The id of an endpoint: that of Docker, or a hash of what identifies it.
+/// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
     if container::engine_id(attachment).is_some() {
@@ -167,13 +168,13 @@ fn endpoint_id(attachment: &Attachment) -> String {
     hash(&format!("{network} {container_id} {ifname}"))
 }
 
-/// A list of [`endpoint_json`].
+/// Returns a JSON array with the [`endpoint_json`] of each attachment.
 pub(crate) fn endpoints_json<'a>(attachments: impl IntoIterator<Item = &'a Attachment>) -> Value {
     let locator = Locator::default();
     attachments.into_iter().map(|attachment| endpoint_json(&locator, attachment)).collect()
 }
 
-/// An interface that is connected to a network, for `--json`.
+/// Returns the description of an attachment for `--json`.
 pub(crate) fn endpoint_json(locator: &Locator, attachment: &Attachment) -> Value {
     json!({
         "network": attachment.network,

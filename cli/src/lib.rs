@@ -35,7 +35,7 @@ pub fn run(units: &[(&str, &str)]) -> ExitCode {
     arguments::complete();
     let (command, json) = match arguments::parse(std::env::args_os(), &|name| std::env::var(name).ok()) {
         Ok(parsed) => parsed,
-        // Asking for help is such an error, too. It is printed on stdout, and the exit status is 0.
+        // clap also reports `--help` as an error, which prints to stdout and has the exit status 0.
         Err(error) => {
             let _ = error.print();
             return u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from);
@@ -96,7 +96,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
     rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
-        // Signals end it. The next start repairs what was interrupted.
+        // Do not block signals for the watcher, so that it can be stopped. Its next start completes an interrupted
+        // repair.
         return require_root().and_then(|()| repair::watch(runtime, arguments));
     }
     if command.is_change() {
@@ -133,7 +134,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             docker_driver::catch_up(runtime, Containers::New);
             connect::check(runtime, arguments, style)
         }
-        // It depends on the network whether this needs root.
+        // Root is not required here, because only some networks need it for their status.
         NetworkCommand::Status { network: Some(network) } => {
             visit_all(runtime, |runtime| status::of_network(runtime, &network, style))
         }
@@ -144,7 +145,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;
-            // Before signals are blocked, so that Ctrl-C works while it asks.
+            // Ask before signals are blocked, so that Ctrl-C works at the prompt.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;
             let is_dry_run = arguments.dry_run;
@@ -172,8 +173,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     }
 }
 
-/// Runs a command that may visit every network and container: it keeps the plugins' processes and the kernel's lists,
-/// and shows its progress.
+/// Runs a command that may visit every network and container. Reuses plugin processes and caches netlink dumps for
+/// speed, and shows the progress.
 fn visit_all<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
     linux::cache_lists();
     let _progress = system::progress::show();
@@ -197,7 +198,8 @@ fn print_output(output: &Output, format: OutputFormat) -> Result<(), Error> {
     }
 }
 
-/// Prints an error. One without a message is only an exit status, like that of `cnm network exists`.
+/// Prints an error on stderr. Prints nothing for an empty message, which commands like `cnm exists` use to set only the
+/// exit status.
 fn print_error(error: &Error, format: OutputFormat) {
     if error.msg.is_empty() {
         return;

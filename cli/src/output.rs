@@ -7,17 +7,17 @@ use serde_json::Value;
 
 /// What a command prints.
 pub(crate) struct Output {
-    /// Printed on stdout.
+    /// The human-readable output, which is printed on stdout.
     pub(crate) text: String,
-    /// Printed instead of the text with `--json`.
+    /// The output that `--json` prints instead of `text`.
     pub(crate) json: Value,
-    /// What has failed, if a command with several arguments has continued after a failure. Printed on stderr after the
-    /// text.
+    /// The errors after which the command continued with its other arguments. They are printed on stderr after the
+    /// output.
     pub(crate) errors: Vec<Error>,
 }
 
 impl Output {
-    /// The output of a command without failures.
+    /// Returns the output of a command without failures.
     pub(crate) fn new(text: String, json: Value) -> Self {
         Self { text, json, errors: Vec::new() }
     }
@@ -53,7 +53,7 @@ pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
     Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
-/// Whether the text has colours.
+/// Formats text for a terminal, with or without colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Style {
     colour: bool,
@@ -90,30 +90,30 @@ impl Style {
         self.escape("2", text)
     }
 
-    /// A line like `  gateway      10.0.0.1  on eth0`. The remark may be empty.
+    /// Formats a line like `gateway 10.0.0.1 on eth0`, indented and with the label padded. The remark may be empty.
     pub(crate) fn field(self, label: &str, value: &str, remark: &str) -> String {
         let remark = if remark.is_empty() { String::new() } else { format!("  {}", self.dim(remark)) };
         format!("  {}{value}{remark}\n", self.dim(&format!("{label:<13}")))
     }
 
-    /// An empty line, then a problem with its remedy.
+    /// Formats a problem and its remedy, preceded by an empty line.
     pub(crate) fn problem(self, msg: &str, details: &str) -> String {
         let [msg, details] = [msg, details].map(escape_control_characters);
         format!("\n{} {msg}\n  {details}\n", self.bold_red("problem:"))
     }
 
-    /// Like [`Style::problem`], for what affects no container.
+    /// Like [`Style::problem`], for a finding that affects no container.
     pub(crate) fn warning(self, msg: &str, details: &str) -> String {
         let [msg, details] = [msg, details].map(escape_control_characters);
         format!("\n{} {msg}\n  {details}\n", self.bold("warning:"))
     }
 
-    /// A table with a line of headings. Empty cells are printed as `-`. The last column is not padded.
+    /// Returns a table with a line of headings. Empty cells are printed as `-`. The last column is not padded.
     pub(crate) fn table<const N: usize>(self, headings: [&str; N], rows: &[[String; N]]) -> String {
         self.columns(&headings.map(str::to_owned), rows)
     }
 
-    /// Like [`Style::table`], for a number of columns that is not known before. Rows may have fewer cells than the
+    /// Like [`Style::table`], for a number of columns that is known only at run time. Rows may have fewer cells than
     /// headings.
     pub(crate) fn columns(self, headings: &[String], rows: &[impl AsRef<[String]>]) -> String {
         let mut widths: Vec<usize> = headings.iter().map(|heading| width(heading)).collect();
@@ -149,7 +149,7 @@ impl Style {
     }
 }
 
-/// A key for sorting in which numbers count by their value, as in Docker: `web2` comes before `web10`.
+/// Returns a key for natural sorting, as in Docker: `web2` comes before `web10`.
 pub(crate) fn sort_key(name: &str) -> String {
     let mut key = String::new();
     let mut digits = String::new();
@@ -197,7 +197,8 @@ pub(crate) fn fit(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
 }
 
-/// A cell of a table with a string that another host has chosen, like its name. The longest DNS name fits.
+/// Makes an untrusted string, such as another host's name, safe for a table cell. Truncates it to the maximum length of
+/// a DNS name.
 pub(crate) fn cell(text: &str) -> String {
     fit(text, 253)
 }

@@ -1,7 +1,7 @@
-//! Rootless podman: it has its own network, mount and user namespace, in which it executes drivers.
+//! Reaches the containers of rootless podman, which runs drivers in its own network, mount and user namespaces.
 //!
-//! Outside of these namespaces, `cnm` of the same user reads the user's networks. To reach their containers, it
-//! executes itself in the namespaces.
+//! `cnm` can read a user's networks from outside of these namespaces. To reach the containers, it re-executes itself
+//! with `podman unshare`.
 
 use std::env;
 
@@ -13,11 +13,8 @@ use system::process::{is_root, replace_process};
 
 use crate::arguments::NetworkCommand;
 
-/// If the command is about containers in networks of rootless podman, executes it in podman's namespaces. Otherwise it
-/// returns.
-///
-/// # Errors
-/// If podman cannot be executed.
+/// Re-executes `cnm` in rootless podman's namespaces if the command concerns the user's rootless networks. Otherwise
+/// does nothing.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
     let Some(names) = command.networks() else { return Ok(()) };
     if is_root() {

@@ -39,19 +39,19 @@ pub(crate) struct AttachmentArguments {
     /// Name or ID of a container, or name or path of a network namespace
     #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
     pub(crate) sandbox: String,
-    /// Name of the interface in the container. Default: the first of eth0, eth1, … that does not exist. `disconnect`
-    /// and `check` use that of `connect`
+    /// Name of the interface in the container. Default: the first unused name of eth0, eth1, …; for `disconnect` and
+    /// `check`, the connected interface
     #[arg(short, long, value_name = "NAME")]
     pub(crate) ifname: Option<String>,
-    /// Arguments for the plugins: KEY=VALUE;KEY=VALUE. A plugin fails if it does not know one of them, unless
-    /// IgnoreUnknown=1 is among them. `disconnect` and `check` use those of `connect`
+    /// Arguments for the plugins: KEY=VALUE;KEY=VALUE. A plugin fails on an unknown key, unless you add
+    /// IgnoreUnknown=1. `disconnect` and `check` default to the arguments given to `connect`
     #[arg(long, value_parser = parse_args)]
     pub(crate) args: Option<KeyValues>,
-    /// Settings such as published ports, as JSON. The network must allow each of them under "capabilities".
-    /// `disconnect` and `check` use those of `connect`
+    /// Settings such as published ports, as JSON. The network must allow each setting under "capabilities".
+    /// `disconnect` and `check` default to the settings given to `connect`
     #[arg(long = "cap", value_name = "JSON", value_parser = parse_capabilities)]
     pub(crate) capabilities: Option<Object>,
-    /// Container ID for the plugins. Default: that of the container, or a hash of the path, like cnitool
+    /// Container ID for the plugins. Default: the container's own ID, or a hash of the sandbox's path, like cnitool
     #[arg(long)]
     pub(crate) id: Option<String>,
 }
@@ -61,34 +61,34 @@ pub(crate) struct AttachmentArguments {
 pub(crate) struct ConnectArguments {
     #[command(flatten)]
     pub(crate) attachment: AttachmentArguments,
-    /// IPv4 address of the container. Default: the next free one
+    /// Static IPv4 address of the container. Default: the next free address
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) ip: Option<Ipv4Addr>,
-    /// IPv6 address of the container. Default: the next free one
+    /// Static IPv6 address of the container. Default: the next free address
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) ip6: Option<Ipv6Addr>,
     /// MAC address of the interface
     #[arg(long, value_name = "MAC", value_parser = parse_mac)]
     pub(crate) mac_address: Option<Mac>,
-    /// Another name by which containers of the network find this one. Can be repeated
+    /// Additional DNS name of the container in this network. Can be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) alias: Vec<String>,
     /// Publish a port on the host, like `docker run`: 8080:80, 127.0.0.1:8080:80, 53:53/udp, 8000-8009:80-89, or 80
     /// for any free port of the host. Can be repeated
     #[arg(short, long, value_name = "PORTS", value_parser = Publish::parse)]
     pub(crate) publish: Vec<Publish>,
-    /// Which network of the container is its gateway: the one with the highest number. Default: 0, and of equal ones
-    /// the first
+    /// The network with the highest priority provides the container's default gateway. In a tie, the network that was
+    /// connected first wins. Default: 0
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub(crate) gw_priority: Option<i32>,
-    /// Option of the interface, see below. Can be repeated, or have commas between several
+    /// Option of the interface, see below. Can be repeated, or be a comma-separated list
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_csv_options)]
     pub(crate) driver_opt: Vec<KeyValues>,
     #[command(flatten)]
     unsupported: UnsupportedOptions,
 }
 
-/// Options of `docker network connect` that are errors here. The error says what to use instead.
+/// The options of `docker network connect` that cnm does not support. Each option's error says what to use instead.
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
     #[arg(long, hide = true, value_parser = unsupported("give the other container an --alias"))]
@@ -114,8 +114,8 @@ impl From<AttachmentArguments> for Selector {
 }
 
 impl AttachmentArguments {
-    /// Replaces missing options by the environment variables that cnitool reads. `variable` returns the value of a
-    /// variable.
+    /// Fills in missing options from the environment variables that cnitool reads. `variable` looks up a variable's
+    /// value.
     pub(super) fn add_variables(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         if self.ifname.is_none() {

@@ -7,20 +7,22 @@ use clap::Subcommand;
 /// A command for the cluster.
 #[derive(Debug, PartialEq, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Make this host the first one of a cluster, and print the command for the others
+    /// Create a cluster with this host, and print the command with which other hosts join
     ///
     /// Writes a new key to /etc/overlay-agent.toml, and starts overlay-agent.
     Init {
-        /// Address by which the other hosts reach this one. Default: that of the default route
+        /// Address at which the other hosts reach this host. Default: its address on the interface with the default
+        /// route
         #[arg(long, value_name = "IP")]
         address: Option<IpAddr>,
     },
     /// Add this host to a cluster
     ///
-    /// Writes /etc/overlay-agent.toml, starts overlay-agent, waits for the other hosts, and tests the VXLAN port of
-    /// each. You can run it again.
+    /// Writes /etc/overlay-agent.toml, starts overlay-agent, waits for the other hosts, and tests each host's VXLAN
+    /// port. It is safe to run the command again.
     Join {
-        /// What `cnm cluster init` has printed. It contains the key. Default, or -: read it from standard input
+        /// The token from `cnm cluster init`, which contains the cluster's secret key. If omitted or -, it is read from
+        /// standard input
         token: Option<String>,
     },
     /// Print the token with which other hosts join

@@ -1,4 +1,4 @@
-//! The arguments of `create`: those of `docker network create` and `podman network create`.
+//! The arguments of `create`, which match `docker network create` and `podman network create`.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -84,7 +84,8 @@ pub(crate) struct CreateArguments {
     /// Name of the new network
     #[arg(value_name = "NETWORK")]
     pub(crate) name: String,
-    /// bridge, macvlan, ipvlan, overlay, or another CNI plugin, whose keys are the options for -o
+    /// bridge, macvlan, ipvlan, overlay, or the name of another CNI plugin. For another plugin, -o sets its
+    /// configuration keys
     #[arg(short, long, default_value = "bridge", value_parser = parse_driver, add = ArgValueCandidates::new(candidates::drivers))]
     pub(crate) driver: Driver,
     /// Subnet, like 10.7.0.0/24. Can be repeated; containers get an address from each subnet
@@ -105,7 +106,7 @@ pub(crate) struct CreateArguments {
     /// Whether containers get IPv6 addresses
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub(crate) ipv6: Option<bool>,
-    /// Do not connect the network with other networks
+    /// Restrict external access: do not route between this network and other networks
     #[arg(long)]
     pub(crate) internal: bool,
     /// Label for `cnm ls --filter label=KEY=VALUE`. Can be repeated
@@ -114,33 +115,33 @@ pub(crate) struct CreateArguments {
     /// Option of the driver, see below. Can be repeated
     #[arg(short, long = "opt", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) options: Vec<(String, String)>,
-    /// Additional route for the containers. With unreachable, blackhole or prohibit as the gateway, they cannot send
-    /// packets to the subnet. Can be repeated
+    /// Additional route for the containers. To block the subnet instead, give unreachable, blackhole or prohibit as the
+    /// gateway. Can be repeated
     #[arg(long, value_name = "SUBNET,GATEWAY[,METRIC]", value_parser = parse_route)]
     pub(crate) route: Vec<Route>,
-    /// Name of the bridge; for macvlan and ipvlan, of the parent interface
+    /// Name of the bridge, or of the parent interface for macvlan and ipvlan
     #[arg(long, value_name = "NAME")]
     pub(crate) interface_name: Option<String>,
-    /// Containers do not find each other by name
+    /// Disable container DNS, so that containers cannot resolve each other's names
     #[arg(long)]
     pub(crate) disable_dns: bool,
-    /// Upstream DNS server, instead of those of the host. Can be repeated
+    /// Upstream DNS server, used instead of the host's DNS servers. Can be repeated
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) dns: Vec<IpAddr>,
     /// Succeed without changes if the network exists
     #[arg(long)]
     pub(crate) ignore: bool,
-    /// default; dhcp: containers get addresses from the DHCP server of the LAN; none: they get no addresses; or another
-    /// IPAM plugin
+    /// How containers get addresses: default (from the subnet), dhcp (from the LAN's DHCP server), none (no addresses),
+    /// or the name of another IPAM plugin
     #[arg(long, value_name = "DRIVER", default_value = "default", value_parser = parse_ipam_driver)]
     pub(crate) ipam_driver: String,
-    /// Key of the IPAM plugin. The value is a string or JSON. Can be repeated
+    /// Configuration key for the IPAM plugin. The value is a string or JSON. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     pub(crate) ipam_opt: Vec<(String, String)>,
-    /// The scope follows from the driver
+    /// Accepted for compatibility with Docker. The driver determines the scope
     #[arg(long, hide = true, value_parser = parse_scope)]
     pub(crate) scope: Option<String>,
-    /// Containers can be connected to every network
+    /// Accepted for compatibility with Docker. Every network is attachable
     #[arg(long, hide = true)]
     attachable: bool,
     #[command(flatten)]
@@ -178,7 +179,7 @@ impl CreateArguments {
     }
 }
 
-/// Options of Docker and podman that are errors here. The error says what to use instead.
+/// The options of Docker and podman that cnm does not support. Each option's error says what to use instead.
 #[derive(Debug, Clone, PartialEq, Args)]
 struct UnsupportedOptions {
     #[arg(long, hide = true, value_parser = unsupported("repeat the options of the other network"))]

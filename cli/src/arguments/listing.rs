@@ -45,7 +45,7 @@ pub(crate) struct InspectArguments {
     /// Print text instead of JSON
     #[arg(long, conflicts_with = "format")]
     pub(crate) pretty: bool,
-    /// All information is always printed
+    /// Accepted for compatibility with Docker. The output is always complete
     #[arg(short, long, hide = true)]
     verbose: bool,
 }
@@ -56,7 +56,7 @@ pub(crate) struct GraphArguments {
     /// Names or IDs of networks. Default: all, but built-in networks only if they have containers
     #[arg(value_name = "NETWORK", add = ArgValueCandidates::new(candidates::networks))]
     pub(crate) networks: Vec<String>,
-    /// Print an SVG image instead of text. It also has the other hosts of the cluster
+    /// Print an SVG image instead of text. The image also shows the other hosts of the cluster
     #[arg(long)]
     pub(crate) svg: bool,
     /// Draw all containers of large networks

@@ -30,7 +30,7 @@ pub(crate) struct PruneArguments {
     /// Name or ID of the network. Default: all networks
     #[arg(add = ArgValueCandidates::new(candidates::networks))]
     pub(crate) network: Option<String>,
-    /// Disconnect all containers of the network, also those that still exist
+    /// Disconnect all containers of the network, even running ones
     #[arg(long, requires = "network")]
     pub(crate) all: bool,
     /// Keep this container. Can be repeated
@@ -56,11 +56,11 @@ pub(crate) struct RepairArguments {
     /// Only print what is missing or different
     #[arg(short = 'n', long)]
     pub(crate) dry_run: bool,
-    /// Check no container, only make this host take part in the overlays with ingress or podNetwork, and forget those
-    /// that podman has removed
+    /// Do not check containers. Only set up the overlays with ingress or podNetwork on this host, and clean up after
+    /// overlays that podman has removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ingress: bool,
-    /// Keep running, and repair at once what other programs delete on the host. cnm-repair.service runs this
+    /// Keep running, and immediately restore what other programs delete on the host. Used by cnm-repair.service
     #[arg(long, conflicts_with_all = ["dry_run", "ingress"])]
     pub(crate) watch: bool,
 }
@@ -71,7 +71,7 @@ pub(crate) struct InstallArguments {
     /// Directory for the plugins
     #[arg(value_name = "DIRECTORY", default_value = "/opt/cni/bin")]
     pub(crate) plugin_dir: PathBuf,
-    /// Directory for cnm and overlay-agent. Completion and manual pages are put into share, beside it
+    /// Directory for cnm and overlay-agent. Completion scripts and manual pages go into its sibling directory share
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
     pub(crate) bin_dir: PathBuf,
     /// Directory for podman's network drivers
@@ -80,7 +80,7 @@ pub(crate) struct InstallArguments {
     /// Directory for systemd units
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/lib/systemd/system")]
     pub(crate) unit_dir: PathBuf,
-    /// Install below this directory, like DESTDIR, and change nothing that runs
+    /// Install below this directory, like DESTDIR, and leave the running system unchanged
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) root: Option<PathBuf>,
 }
@@ -88,13 +88,14 @@ pub(crate) struct InstallArguments {
 /// The arguments of `uninstall`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub(crate) struct UninstallArguments {
-    /// The --bin-dir of `cnm install`. The other directories are known by it
+    /// The --bin-dir that was given to `cnm install`. The other directories are found automatically
     #[arg(long, value_name = "DIRECTORY", default_value = "/usr/local/bin")]
     pub(crate) bin_dir: PathBuf,
-    /// Only go back to the replaced plugins, also while containers run, and list the containers that must be restarted
+    /// Only restore the plugins that cnm replaced, and list the containers that must be restarted. Works while
+    /// containers run
     #[arg(long, conflicts_with = "root")]
     pub(crate) restore_plugins: bool,
-    /// Remove only the files below this directory, like DESTDIR, and change nothing that runs
+    /// Remove only the files below this directory, like DESTDIR, and leave the running system unchanged
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) root: Option<PathBuf>,
 }

@@ -32,7 +32,7 @@ pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
 
-/// The variable with the name of the shell that wants completions.
+/// The environment variable by which a completion script asks for completions. Its value is the shell's name.
 const COMPLETE: &str = "CNM_COMPLETE";
 
 const MAIN_HELP: &str = "\
@@ -86,34 +86,35 @@ pub(crate) enum Command {
     Cluster(ClusterCommand),
     /// Display the hosts and containers of overlay networks
     ///
-    /// The information is that of overlay-agent on this host. Problems with other hosts are listed at the end, for
+    /// The information comes from overlay-agent on this host. Problems with other hosts are listed at the end, for
     /// example a different MTU or key.
     Overlay,
     /// Send no new ingress connections to a container, before it is stopped
     ///
-    /// Run it on the container's host. It returns when the other hosts know it. Open connections go on, and the
-    /// container still gets new ones for a port on which no other container listens. It stays drained until it is
-    /// stopped or disconnected.
+    /// Run the command on the container's host. It returns after the other hosts have been informed. Open connections
+    /// continue. The container still gets new connections for a port on which no other container listens. It stays
+    /// drained until it is stopped or disconnected.
     Drain {
         /// Name or ID of the container, or its sandbox
         #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
         container: String,
     },
-    /// Print a script for a shell that completes the commands and options of cnm
+    /// Print a shell completion script for cnm
     ///
     /// For example, write the script for bash to /etc/bash_completion.d/cnm.
     Completion { shell: Shell },
     /// Install the plugins, commands, drivers, systemd units, shell completion and manual pages
     ///
-    /// Run it from the unpacked archive, or after `cargo install`. Plugins of other projects that have the same names
-    /// are kept in the subdirectory replaced-by-cnm. It is also the whole upgrade: it ends with `cnm upgrade`.
+    /// Run the command from the unpacked archive, or after `cargo install`. Other projects' plugins with the same names
+    /// are kept in the subdirectory replaced-by-cnm. The command also upgrades an existing installation, because it
+    /// ends with `cnm upgrade`.
     Install(InstallArguments),
     /// Remove cnm from this host, and restore the plugins that it has replaced
     ///
-    /// Removes the networks of `cnm network create`, takes the host out of its cluster, stops the services, and deletes
-    /// the firewall tables and the files of `cnm install`. It lists these networks first, and asks on a terminal. It
-    /// changes nothing while a container uses cnm, or while podman or Docker has a network with a driver of cnm. If cnm
-    /// is from a package, remove the package afterwards.
+    /// Removes the networks created by `cnm network create`, takes the host out of its cluster, stops the services, and
+    /// deletes cnm's firewall tables and installed files. Lists the networks first, and asks for confirmation on a
+    /// terminal. Changes nothing while a container uses cnm, or while a podman or Docker network uses a cnm driver. If
+    /// cnm is from a package, remove the package afterwards.
     Uninstall(UninstallArguments),
     /// Switch daemons and running containers to the installed version
     ///
@@ -121,7 +122,7 @@ pub(crate) enum Command {
     /// connected. `cnm install`, `make install` and the packages run it. Use it if you have copied the binaries by
     /// hand.
     Upgrade {
-        /// The version that was installed before. It is needed if no container has run since the host was started
+        /// The previously installed version. Needed only if no container has run since the host booted
         #[arg(long, value_name = "VERSION")]
         from: Option<String>,
     },
@@ -145,7 +146,7 @@ pub(crate) enum NetworkCommand {
     /// List networks
     #[command(alias = "list", after_help = listing::FORMAT_HELP)]
     Ls(ListArguments),
-    /// Display detailed information on networks, in the JSON of Docker
+    /// Display detailed information on networks, in Docker's JSON format
     #[command(after_help = listing::FORMAT_HELP)]
     Inspect(InspectArguments),
     /// Draw networks with their containers, published ports and problems
@@ -168,7 +169,7 @@ pub(crate) enum NetworkCommand {
     ///
     /// It also works if the container or the network's file was deleted. If a plugin fails, run the command again.
     Disconnect(DisconnectArguments),
-    /// The command of cnitool. A sandbox that does not exist is no error
+    /// Like disconnect, but accepts a missing sandbox, as cnitool does
     #[command(hide = true)]
     Del(DisconnectArguments),
     /// Check that nothing has changed since a container was connected
@@ -177,10 +178,10 @@ pub(crate) enum NetworkCommand {
     Check(AttachmentArguments),
     /// Examine the host, or one network, and print each problem with its remedy
     ///
-    /// Checks the daemons, that containers can be connected to each network, that connected ones are intact, where the
-    /// kernel routes their packets, and the way to each other host: round-trip time, VXLAN port and path MTU. Says what
-    /// it could not examine. The exit status is 1 if there is a problem: something that affects containers, or the next
-    /// start of one. Warnings do not change it.
+    /// Checks the daemons, whether each network accepts new containers, whether connected containers are intact, and
+    /// how the kernel routes their packets. Tests the round-trip time, VXLAN port and path MTU to each other host.
+    /// Lists what could not be examined. The exit status is 1 if a problem affects running or new containers. Warnings
+    /// do not change the exit status.
     Status {
         /// Name or ID of the network. Default: the whole host
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
@@ -192,9 +193,9 @@ pub(crate) enum NetworkCommand {
     /// Then asks whether to remove the networks of `cnm network create` that no container uses. With NETWORK, removes
     /// only what deleted containers have left in this network.
     ///
-    /// Connected containers stay connected, whichever runtime has started them: their interfaces are found in the
-    /// kernel. Other plugins than those of cnm know only the containers in /var/lib/cni. If a runtime saves its
-    /// containers elsewhere, name them with --keep, or add "disableGC": true to the network's file.
+    /// Connected containers stay connected, whichever runtime has started them: cnm finds their interfaces in the
+    /// kernel. Other projects' plugins know only the containers in /var/lib/cni. If a runtime saves its containers
+    /// elsewhere, name them with --keep, or add "disableGC": true to the network's file.
     ///
     /// Do not run this command while podman or containerd starts containers in the same network: it could disconnect
     /// them.
@@ -220,7 +221,8 @@ pub(crate) enum NetworkCommand {
 }
 
 impl NetworkCommand {
-    /// Whether the command changes networks or connections as soon as it begins. `prune` asks before.
+    /// Whether the command changes networks or connections right from its start. False for `prune`, which first asks
+    /// for confirmation.
     pub(crate) fn is_change(&self) -> bool {
         match self {
             Self::Create(_) | Self::Rm(_) | Self::Connect(_) | Self::Disconnect(_) | Self::Del(_) | Self::Repair(_) => {
@@ -238,7 +240,8 @@ impl NetworkCommand {
         }
     }
 
-    /// The networks whose containers the command is about. None are all. `None` if it does not need the containers.
+    /// Returns the networks whose containers the command needs. An empty slice means all networks, and `None` means
+    /// that the command needs no containers.
     pub(crate) fn networks(&self) -> Option<&[String]> {
         Some(match self {
             Self::Ls(_) => &[],
@@ -303,8 +306,8 @@ pub(crate) fn parse(
     Ok((command, arguments.json))
 }
 
-/// Replaces the error `invalid value 'x' for '--link <LINK>'` of an option that does not exist here: every value is
-/// wrong.
+/// Rewrites clap's `invalid value 'x' for '--link <LINK>'` for an unsupported option, to say that the option itself is
+/// the problem.
 fn explain_unsupported_option(error: clap::Error) -> clap::Error {
     match (error.source().and_then(|source| source.downcast_ref()), error.get(ContextKind::InvalidArg)) {
         (Some(parsers::Unsupported(instead)), Some(ContextValue::String(option))) => {
@@ -315,7 +318,7 @@ fn explain_unsupported_option(error: clap::Error) -> clap::Error {
     }
 }
 
-/// Hides the key if an error may repeat a token of the cluster.
+/// Redacts the cluster's key from a usage error, which may quote a join token from the command line.
 fn without_keys(error: clap::Error, line: &[OsString]) -> clap::Error {
     if !error.use_stderr() || !line.iter().any(|word| token::is_secret(&word.to_string_lossy())) {
         return error;
@@ -323,7 +326,7 @@ fn without_keys(error: clap::Error, line: &[OsString]) -> clap::Error {
     clap::Error::raw(error.kind(), token::hide_keys(error.to_string().trim_start_matches("error: ")))
 }
 
-/// The script that lets a shell complete command lines. It asks `cnm` for the completions, see [`complete`].
+/// Returns a shell's completion script. The script calls `cnm` for the candidates, see [`complete`].
 pub(crate) fn completion(shell: Shell) -> String {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
@@ -331,8 +334,8 @@ pub(crate) fn completion(shell: Shell) -> String {
         let _ = completer.write_registration(COMPLETE, "cnm", "cnm", "cnm", &mut script);
     }
     if shell == Shell::Zsh {
-        // zsh loads the file as the function _cnm when it completes the first command line, and expects completions
-        // from this call.
+        // zsh autoloads the script as the function `_cnm` at the first completion, and expects that call to return
+        // candidates already.
         script.extend_from_slice(b"[ \"$funcstack[1]\" != _cnm ] || _clap_dynamic_completer_cnm \"$@\"\n");
     }
     String::from_utf8_lossy(&script).into_owned()
@@ -343,7 +346,7 @@ pub(crate) fn complete() {
     CompleteEnv::with_factory(Arguments::command).var(COMPLETE).complete();
 }
 
-/// The manual pages of all commands: file names and contents.
+/// Returns the file name and the roff source of each command's manual page.
 pub(crate) fn manual_pages() -> Vec<(String, String)> {
     let mut root = Arguments::command().disable_help_subcommand(true);
     root.build();
@@ -364,9 +367,6 @@ pub(crate) fn manual_pages() -> Vec<(String, String)> {
 }
 
 /// Writes the manual pages to an existing directory.
-///
-/// # Errors
-/// If a file cannot be written.
 pub(crate) fn write_manual(directory: &Path) -> io::Result<()> {
     manual_pages().into_iter().try_for_each(|(name, roff)| fs::write(directory.join(name), roff))
 }

@@ -68,7 +68,7 @@ pub(super) fn parse_range(text: &str) -> Result<IpRange, String> {
     parse().ok_or_else(|| "expected a range like 10.7.0.128/25 or 10.7.0.20-10.7.0.99".to_owned())
 }
 
-/// Parses `SUBNET,GATEWAY[,METRIC]`. A type of route can be in the place of the gateway.
+/// Parses `SUBNET,GATEWAY[,METRIC]`. GATEWAY can also be a route type such as `unreachable`.
 pub(super) fn parse_route(text: &str) -> Result<Route, String> {
     let parse = || {
         let mut parts = text.split(',');
@@ -91,7 +91,7 @@ pub(super) fn parse_scope(text: &str) -> Result<String, String> {
     }
 }
 
-/// The error of an option that does not exist here, with what to do instead.
+/// The error for a Docker or podman option that cnm does not support. The string says what to do instead.
 #[derive(Debug, thiserror::Error)]
 #[error("the option is not supported: {0}")]
 pub(super) struct Unsupported(pub(super) &'static str);

@@ -92,7 +92,7 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
     Ok(Output::new(format!("{text}\n"), json))
 }
 
-/// A line for each published port: `port 8080/tcp  to port 80`.
+/// Returns a line for each published port, like `port 8080/tcp  to port 80`.
 fn ports_text(style: Style, attachment: &Attachment) -> String {
     let line = |mapping: &Value| {
         let [address, port, protocol, target] =

@@ -1,4 +1,4 @@
-//! `cnm drain`: takes a container out of the ports that all hosts publish, before it is stopped.
+//! `cnm drain`: stops sending new ingress connections to a container that is about to be stopped.
 
 use agent_protocol::Request;
 use cni::{Code, Error};
@@ -21,7 +21,7 @@ struct Response {
     drained: Vec<String>,
 }
 
-/// Asks `overlay-agent` to send no new connections to a container. Returns when the other hosts know it.
+/// Asks `overlay-agent` to send no new connections to a container. Returns after the other hosts have been informed.
 ///
 /// # Errors
 /// If the container has no ingress port, or the agent does not answer.
@@ -38,7 +38,7 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
     Ok(Output::new(format!("{text}\n"), json!({"container": argument, "networks": drained})))
 }
 
-/// The names of the host's links to a container or a sandbox, in all its networks.
+/// Returns the names of the host-side veths of a container or sandbox, in all its networks.
 fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>, Error> {
     let mut sandbox = Sandbox::from_argument(argument)?;
     let mut id = None;

@@ -26,7 +26,7 @@ use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Length, Output, Style};
 
-/// `cnm graph [NETWORK…]`. Without root, the differences that CHECK finds are missing.
+/// `cnm graph [NETWORK…]`. Only root sees the problems that CHECK finds.
 ///
 /// # Errors
 /// If a network does not exist, or files cannot be read.
@@ -50,7 +50,7 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         }
     }
 
-    // The image has the other hosts, and tests the way to them.
+    // Ingress ports come from the agent. The SVG image also shows the other hosts, and whether they are reachable.
     let needs_agent = is_root() && (arguments.svg || configurations.iter().any(has_ingress));
     let status = if !needs_agent {
         Status::default()
@@ -111,8 +111,8 @@ fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
 
-/// The problems of a network whose file was deleted. `host` is `None` without root privileges. Then its unused links
-/// are not found.
+/// Returns the problems of a network whose file was deleted. Unused links are listed only with `host`, which needs
+/// root.
 fn problems_without_file(host: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
     let mut problems = vec!["its file was deleted".to_owned()];
     let links = host.map_or(Ok(Vec::new()), |host| lifecycle::unused_links(host, name))?;
@@ -134,7 +134,7 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
     }
 }
 
-/// The published ports of an attachment, like `8080→80/tcp`.
+/// Returns an attachment's published ports, like `8080→80/tcp`.
 fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mappings =
         ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
@@ -152,7 +152,7 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
     mappings.flatten().map(describe).collect()
 }
 
-/// The problems of a container: the differences that CHECK finds, or that its network namespace was deleted.
+/// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.
 fn problems(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Vec<String> {
     if locator.netns_state(attachment) == NetnsState::Deleted {
         let command = format!("cnm prune {}", attachment.network);

@@ -43,7 +43,7 @@ const FIRST_NETWORK: [(&str, &str); 3] = [
 /// switches the host to them.
 ///
 /// # Errors
-/// If the binary of the plugins is not beside `cnm`, or a file cannot be written. Then nothing is changed.
+/// If the plugins' binary is not in the same directory as `cnm`, or a file cannot be written. Nothing is changed then.
 pub(crate) fn install(
     runtime: &Runtime,
     arguments: &InstallArguments,
@@ -192,7 +192,7 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     }
 }
 
-/// What the user can do after the installation.
+/// Returns the commands to run after the installation, for the container runtimes that this host has.
 fn next_step(plugin_dir: &Path) -> String {
     let mut text = String::new();
     if !is_default_plugin_dir(plugin_dir) {
@@ -219,14 +219,14 @@ fn next_step(plugin_dir: &Path) -> String {
     text
 }
 
-/// The completion scripts and the manual pages.
+/// Returns the completion scripts and the manual pages to install below `share`.
 fn documentation<'a>(share: &Path) -> Vec<Item<'a>> {
     let mut files = COMPLETIONS.map(|(shell, path)| (share.join(path), completion(shell))).to_vec();
     files.extend(manual_pages().into_iter().map(|(name, roff)| (share.join("man/man1").join(name), roff)));
     files.into_iter().map(|(path, text)| Item::Text { path, text }).collect()
 }
 
-/// Enables the units of a first installation, and starts all enabled ones. Returns a line for each.
+/// Enables the newly installed systemd units, and starts all enabled units. Returns a line of output for each.
 fn start_units(installation: &mut Installation) -> String {
     let pending = std::mem::take(installation.pending_units());
     let mut text = String::new();
@@ -251,7 +251,7 @@ fn start_units(installation: &mut Installation) -> String {
     text
 }
 
-/// The binary with all plugins, and their names.
+/// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
     let mut plugins = own_plugins().map_err(|error| Error::internal(format!("the path of cnm is unknown: {error}")))?;
     if !plugins.exists() && plugins.with_file_name("host-local").exists() {

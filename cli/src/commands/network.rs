@@ -30,7 +30,8 @@ pub(crate) fn create(runtime: &Runtime, arguments: CreateArguments) -> Result<Ou
     Ok(Output::new(format!("{}\n", metadata.id), json!({"id": metadata.id, "name": name, "file": file})))
 }
 
-/// `cnm network rm NETWORK…`: prints the arguments, like Docker. After a failure it continues with the next network.
+/// `cnm network rm NETWORK…`: prints each removed network, like Docker. Continues with the next network after a
+/// failure.
 pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<Output, Error> {
     let mut networks = store::networks(runtime)?;
     let mut removed = Vec::new();
@@ -38,7 +39,8 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
     let if_in_use = if arguments.force { IfInUse::Force } else { IfInUse::Refuse };
     for argument in progress::count("network", &arguments.networks) {
         let network = match store::network_among(runtime, &networks, argument) {
-            // `ls` lists the overlays of other hosts, so a script may pass one.
+            // `cnm ls` also lists overlays that exist only on other hosts, so a script may pass such an overlay to
+            // `rm`.
             Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
                 match remove_without_file(runtime, &name) {
                     Ok(OverlayRemoval::OnlyThisHost) => {
@@ -65,14 +67,15 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
     Ok(Output { text, json: json!(removed), errors })
 }
 
-/// The name of an overlay that other hosts have, or of which only host subnets are left here.
+/// Resolves `argument` to the name of an overlay without a local file: either other hosts have the overlay, or this
+/// host still claims host subnets in it.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
     let remote_name = remote_overlays::find(runtime, argument).map(|network| network.name);
     remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
 }
 
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
-    // Docker may have removed it while the driver did not answer.
+    // Docker may have removed the network while the driver was unreachable. Then only cnm's stale state remains.
     if network.metadata.origin == Origin::Docker && docker_driver::is_forgotten(network) {
         let _lock = runtime.lock_configurations()?;
         return docker_driver::remove_forgotten(runtime, network);
@@ -93,7 +96,8 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
     networks.extend(remote_overlays::list(runtime, &networks));
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
-    // The fields of a network, for headings: there may be no line. The default networks always exist.
+    // Take the field names for the table's headings before filtering, which may leave no network. The built-in networks
+    // always exist.
     let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
     networks.retain(|network| {
         let usage = match endpoints(network) {
@@ -132,7 +136,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     Ok(Output::new(text, json))
 }
 
-/// The template of `ls`. Docker has names for some.
+/// Returns the template of `ls --format`, with Docker's shorthands `raw` and (with `--quiet`) `table` expanded.
 fn list_format(arguments: &ListArguments) -> Option<&str> {
     match (arguments.format.as_deref()?, arguments.quiet) {
         ("", _) => None,
@@ -159,7 +163,7 @@ pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error>
     }
 }
 
-/// What `ls --json` prints for a network.
+/// Returns the JSON that `ls --json` prints for a network.
 fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -175,13 +179,13 @@ fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
     })
 }
 
-/// The number, or `?` if it is unknown.
+/// Formats a count, or returns `?` if the count is unknown.
 fn count_text(count: Option<usize>) -> String {
     count.map_or_else(|| "?".to_owned(), |count| count.to_string())
 }
 
-/// `cnm inspect NETWORK…`: prints the JSON of Docker, or text with `--pretty`. Prints the existing networks although
-/// others are missing.
+/// `cnm inspect NETWORK…`: prints Docker's JSON, or text with `--pretty`. If some networks are missing, the others are
+/// still printed.
 ///
 /// # Errors
 /// If the format is invalid, or results cannot be read.
@@ -207,7 +211,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
         .map(|network| inspect::details(network, endpoints_of(&attachments, network).as_deref()))
         .collect();
     let text = match format {
-        // One list, as in Docker. `ls --format json` prints a line for each network.
+        // `inspect --format json` prints one JSON array, as in Docker, and not a line for each network.
         Some(_) if is_json => format!("{}\n", json!(details)),
         Some(format) => format.print(&details, details.first().unwrap_or(&Value::Null), style)?,
         None if arguments.pretty => {
@@ -215,13 +219,13 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
                 networks.iter().map(|network| pretty(network, endpoints_of(&attachments, network), style)).collect();
             texts.join("\n")
         }
-        // Values can always be printed.
+        // Serialising a JSON value cannot fail.
         None => serde_json::to_string_pretty(&Readable(&json!(details))).unwrap_or_default() + "\n",
     };
     Ok(Output { text, json: details.into(), errors })
 }
 
-/// The endpoints of a network. `None` if they are unknown.
+/// Returns a network's endpoints, or `None` if this process cannot see them.
 fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
     let attachments = attachments.as_ref()?.iter();
     if !is_here(network) {
@@ -230,7 +234,7 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
     Some(attachments.filter(|attachment| attachment.network == network.name).collect())
 }
 
-/// The description of a network for people.
+/// Returns the text that `inspect --pretty` prints for a network.
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };

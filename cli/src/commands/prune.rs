@@ -33,7 +33,8 @@ pub(crate) fn choose_unused_networks(
     Ok(if confirm("Remove them?")? { unused } else { Vec::new() })
 }
 
-/// `cnm prune [NETWORK]`. Without a network, it also removes the networks `unused`, and continues after a failure.
+/// `cnm prune [NETWORK]`. Without NETWORK, prunes all networks, removes the `unused` networks, and continues after
+/// failures.
 pub(crate) fn prune(
     runtime: &Runtime,
     arguments: PruneArguments,

@@ -43,7 +43,7 @@ fn network_name(runtime: &Runtime, arguments: &RepairArguments) -> Result<Option
 
 /// The output of a repair.
 pub(super) struct Repaired {
-    /// The lines about what was not intact.
+    /// The lines that describe what was repaired or could not be checked.
     pub(super) changes: String,
     /// The line that counts the intact connections.
     pub(super) summary: String,
@@ -85,7 +85,7 @@ pub(super) fn repair_containers(
     Ok(Repaired { changes: host_text + &text(&outcomes, mode, style), summary: summary(&outcomes), json })
 }
 
-/// One line for each attachment that is not intact, followed by the reasons.
+/// Returns a line for each attachment that is not intact, followed by the reasons.
 fn text(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> String {
     let mut text = String::new();
     let locator = Locator::default();
@@ -111,7 +111,7 @@ fn text(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> S
     text
 }
 
-/// The line that counts the intact attachments. Empty if all have a line of their own.
+/// Returns the line that counts the intact attachments. Empty if there are attachments, but none is intact.
 fn summary(outcomes: &[(Attachment, Outcome)]) -> String {
     match outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Intact)).count() {
         0 if !outcomes.is_empty() => String::new(),

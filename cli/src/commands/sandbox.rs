@@ -26,7 +26,7 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
         Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: {error}")).with_details(details)
     })?;
     let path = path.to_string_lossy();
-    // An earlier sandbox of this name may have left them.
+    // Delete the DNS files that an earlier sandbox of this name may have left in `/etc/netns`.
     name_files::update(runtime, &path, []);
     let text = format!("{} {path}\n", style.green(&format!("created sandbox {name}:")));
     Ok(Output::new(text, json!({"name": name, "path": path})))
@@ -35,7 +35,7 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
 /// `cnm sandbox rm NAME`.
 ///
 /// # Errors
-/// If it does not exist, or if it is connected to a network and the removal is not forced.
+/// If the sandbox does not exist, or is connected to a network and the removal is not forced.
 pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: Style) -> Result<Output, Error> {
     let missing = || {
         Error::new(Code::InvalidNetns, format!("there is no sandbox {name}")).with_details("`cnm sandbox ls` lists all")
@@ -70,9 +70,6 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
 }
 
 /// `cnm sandbox ls`.
-///
-/// # Errors
-/// If network namespaces or results cannot be read.
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
@@ -99,7 +96,7 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     Ok(Output::new(style.table(["NAME", "STATE", "NETWORKS"], &rows), json.into()))
 }
 
-/// The networks and interfaces of a sandbox, for example `bridge (eth0), lan (eth1)`.
+/// Lists a sandbox's networks and interfaces, like `bridge (eth0), lan (eth1)`.
 fn networks_text(attachments: &[Attachment]) -> String {
     let networks: Vec<String> =
         attachments.iter().map(|attachment| format!("{} ({})", attachment.network, attachment.ifname)).collect();

@@ -1,4 +1,4 @@
-//! `cnm uninstall`: removes cnm from the host, or only goes back to the plugins that it has replaced.
+//! `cnm uninstall`: removes cnm from the host, or only restores the plugins that cnm replaced.
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -22,10 +22,10 @@ use crate::output::{Output, confirm};
 /// The directories with the plugins of the Debian package and of the RPM package.
 const PACKAGED_PLUGINS: [&str; 2] = ["/usr/lib/cni", "/usr/libexec/cni"];
 
-/// Removes the networks, services and state of cnm, then the files of `cnm install`. With `--root`, only the files.
+/// Removes cnm's networks, services and state, and then the installed files. With `--root`, removes only the files.
 ///
 /// # Errors
-/// If cnm is in use, or something cannot be removed. It can be run again then.
+/// If cnm is in use, or something cannot be removed. The command can then be repeated.
 pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Result<Output, Error> {
     let UninstallArguments { bin_dir, root, restore_plugins } = arguments;
     if root.is_none() {
@@ -78,10 +78,10 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
         .collect()
 }
 
-/// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. For a package,
-/// it only hands them over, and the package manager restores the plugins.
+/// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. If cnm came from
+/// a package, the package manager restores the plugins instead.
 fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
-    // The plugins come first, so that cnm connects no further container.
+    // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
     let packaged_dir = if installation.exists() {
         None
@@ -121,7 +121,7 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
     text
 }
 
-/// Lists what will be deleted, and asks if stdin is a terminal.
+/// Lists what will be deleted. If stdin is a terminal, also asks for confirmation.
 fn announce(plan: &Cleared) -> Result<(), Error> {
     if !plan.networks.is_empty() {
         eprintln!("These networks will be deleted: {}", plan.networks.join(", "));
@@ -146,15 +146,16 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     uninstall::check_unused(runtime)?;
     announce(&uninstall::plan(runtime)?)?;
 
-    // The automatic repair would restore what is removed next.
+    // Stop `cnm repair --watch` first, because it would restore what the next steps remove.
     if has_systemd() {
         if installation.exists() {
-            // For an installation after a failure of this command. Ignore errors: a full disk must not prevent it.
+            // If this command fails, a later `cnm install` must enable the units again. Ignore a write error, so that a
+            // full disk does not prevent uninstalling.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));
             let _ = installation.save();
         }
         for unit in DEFAULT_UNITS {
-            // Fails if the unit is not installed.
+            // Ignore the error: the unit may not be installed.
             let _ = systemctl(&["disable", "--now", unit]);
         }
     }

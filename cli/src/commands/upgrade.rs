@@ -29,7 +29,7 @@ use crate::output::{Output, Style};
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
 /// How long a resolver may need to take over from the previous one.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// The pause between two looks at the processes. No event reports that one has executed another binary.
+/// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The command that runs an upgrade.
@@ -41,9 +41,10 @@ pub(crate) enum Caller {
     Upgrade,
 }
 
-/// Reloads systemd, replaces the daemons and repairs. What fails is a warning, because the files are installed.
+/// Reloads systemd, replaces the running daemons, and repairs all containers. Failed steps are only warnings, because
+/// the new files are already installed.
 pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller: Caller) -> Result<Output, Error> {
-    // The host gets its setting first, because the new daemons follow it.
+    // Update the host's firewall settings first, because the new daemons read them.
     let firewall = FirewallUpgrade::begin(runtime, previous_version).unwrap_or_else(|error| {
         let from = previous_version.map(|version| format!(" --from {version}")).unwrap_or_default();
         eprintln!("warning: {error}; correct that, and run `cnm upgrade{from}`");
@@ -92,14 +93,14 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 /// Restarts the systemd units, and replaces each daemon that runs an old binary. Returns the replaced daemons.
 fn replace_daemons() -> Result<Vec<String>, Error> {
     if has_systemd() {
-        // Units may have changed, and a process gets its settings only when it starts.
+        // Restart the services, because a changed unit file takes effect only at the next start.
         let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
         results.into_iter().filter_map(Result::err).for_each(|error| eprintln!("warning: {error}"));
     }
 
     let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
     let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
-    // Daemons after 22bfaad execute their new binaries by themselves.
+    // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.
     wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
     let mut replaced = Vec::new();
     for daemon in daemons {
@@ -112,24 +113,24 @@ fn replace_daemons() -> Result<Vec<String>, Error> {
     Ok(replaced)
 }
 
-/// The version of cnm whose plugin `firewall` is in a directory. `None` if the plugin is missing or another project's.
+/// Returns the cnm version of the `firewall` plugin in `plugin_dir`, or `None` if the plugin is missing or not cnm's.
 pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     let plugin = plugin_dir.join("firewall");
     if !is_own_binary(&plugin).ok()? {
         return None;
     }
-    // It begins with `CNI firewall plugin v1.9.1+cnm0.3.0`.
+    // Run without a command, the plugin prints a first line like `CNI firewall plugin v1.9.1+cnm0.3.0`.
     let output = run(&Call::new(&plugin)).ok()?;
     let first_line = str::from_utf8(&output.stderr).ok()?.lines().next()?;
     Some(first_line.rsplit_once("+cnm")?.1.to_owned())
 }
 
-/// Restarts a unit if it runs. `systemctl try-restart` fails for one that does not exist.
+/// Restarts a unit if it is active. `systemctl try-restart` is unsuitable, because it fails for a missing unit.
 fn try_restart(unit: &str) -> io::Result<()> {
     if systemctl(&["is-active", unit]).is_ok() { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
 }
 
-/// The daemons of cnm.
+/// The daemons that an upgrade replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DaemonKind {
     Resolver,
@@ -146,7 +147,8 @@ struct OldDaemon {
 }
 
 impl OldDaemon {
-    /// `None` if the process is no such daemon of this host: one of root, or the resolver of a rootless user.
+    /// Recognises a cnm daemon whose binary was replaced. Accepts only root's daemons on this host, and the resolvers
+    /// of rootless users.
     fn of(process: RunningProcess) -> Option<Self> {
         let mut program = deleted_binary(&process)?;
         let kind = match program.file_name()?.to_str()? {
@@ -156,7 +158,7 @@ impl OldDaemon {
             _ => return None,
         };
         if kind == DaemonKind::Dhcp {
-            // The daemon of the reference plugin would lose its leases.
+            // Leave the reference plugin's DHCP daemon alone: a restart would lose its leases.
             if !is_own_binary(&process.path("exe")).ok()? {
                 return None;
             }
@@ -173,7 +175,7 @@ impl OldDaemon {
         } else {
             kind == DaemonKind::Resolver
         };
-        // The path may have another project's binary by now.
+        // Also check that the new binary is cnm's, because another project may have installed a file at the same path.
         let is_replaceable =
             has_same_binary && is_on_host && process.shares_namespace("pid") && is_own_daemon(&program);
         is_replaceable.then_some(Self { kind, process, program })
@@ -183,7 +185,9 @@ impl OldDaemon {
         deleted_binary(&self.process).is_some()
     }
 
-    /// Replaces a daemon of 1d1cf5d or 22bfaad.
+    /// Restarts the daemon with its new binary.
+    ///
+    /// COMPAT(0.1.0): daemons up to this release do not execute a replaced binary by themselves.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
         // A new resolver takes over the sockets of the old one, and ends it.
@@ -208,11 +212,11 @@ impl OldDaemon {
         process.end(Signal::SIGTERM)?;
         let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
         if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // A plugin has started it.
+            // These arguments show that the `dhcp` plugin started the daemon, so start it in the same way.
             return dhcp::start_daemon(program, Path::new(socket));
         }
 
-        // A supervisor may start it again. Otherwise a person has started it.
+        // Wait for a supervisor to restart the daemon. If none does, the daemon was started by hand, so relaunch it.
         let is_successor = |other: RunningProcess| {
             is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
         };
@@ -222,12 +226,12 @@ impl OldDaemon {
     }
 }
 
-/// The path that the binary of a process had, if it was deleted or replaced.
+/// Returns the former path of a process's binary, if the binary was deleted or replaced.
 fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
     Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(" (deleted)")?.into())
 }
 
-/// The systemd service whose main process this is.
+/// Returns the name of the systemd service that has `process` as its main process.
 fn main_process_of_service(process: &RunningProcess) -> Option<String> {
     let unit = process.service()?;
     if !has_systemd() {

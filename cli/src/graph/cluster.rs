@@ -1,4 +1,4 @@
-//! The hosts of the picture, from the status of `overlay-agent`.
+//! Converts the status of `overlay-agent` to the hosts that `cnm graph --svg` draws.
 
 use agent_protocol::status::{self, Status};
 use model::Protocol;
@@ -7,7 +7,8 @@ use super::content::{BrokenPath, Container, GraphHost, GraphNetwork};
 use crate::hosts::round_trip;
 use crate::output::Length;
 
-/// This host with its `networks`, then the other hosts. [`Length::Short`] omits containers of long lists.
+/// Returns this host with its `networks`, followed by the other hosts. [`Length::Short`] truncates long container
+/// lists.
 pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) -> Vec<GraphHost> {
     let this_host = GraphHost {
         name: status.name.clone().unwrap_or_else(|| "this host".into()),

@@ -1,4 +1,4 @@
-//! The contents of `cnm graph` as values.
+//! The networks, containers and hosts that `cnm graph` draws, independent of the output format.
 
 use serde::Serialize;
 
@@ -31,7 +31,7 @@ pub(crate) struct GraphNetwork {
 pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) ifname: String,
-    /// Without prefix length.
+    /// The interface's IP addresses, without prefix lengths.
     pub(crate) addresses: Vec<String>,
     /// Published ports: `8080→80/tcp`.
     pub(crate) ports: Vec<String>,
@@ -42,16 +42,16 @@ pub(crate) struct Container {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct GraphHost {
     pub(crate) name: String,
-    /// The address of its agent, and the round-trip time.
+    /// The address of the host's agent, and the round-trip time to the host.
     pub(crate) details: Vec<String>,
     pub(crate) problems: Vec<String>,
-    /// Its containers, by network. Only the names and the containers of these networks count.
+    /// The host's containers, grouped by network. Only each network's name and containers are used.
     pub(crate) networks: Vec<GraphNetwork>,
-    /// The networks in which this host does not reach it.
+    /// The networks in which the local host cannot reach this host.
     pub(crate) broken_paths: Vec<BrokenPath>,
 }
 
-/// Why another host is not reached in a network.
+/// The reason why another host is unreachable in a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BrokenPath {
     pub(crate) network: String,
@@ -64,7 +64,7 @@ impl GraphNetwork {
         self.containers.sort_by_cached_key(|container| (sort_key(&container.name), container.ifname.clone()));
     }
 
-    /// Keeps only the first containers of a long list, and those with problems before others.
+    /// Truncates a long container list. Containers with problems are kept in preference to healthy ones.
     pub(crate) fn shorten(&mut self) {
         if self.containers.len() > MAX_CONTAINERS {
             self.containers.sort_by_key(|container| container.problems.is_empty());
@@ -73,7 +73,7 @@ impl GraphNetwork {
         }
     }
 
-    /// The line for containers that are not drawn.
+    /// Returns the line that counts the omitted containers, if there are any.
     pub(super) fn more_text(&self) -> Option<String> {
         (self.more_containers > 0).then(|| format!("… {} more (--no-trunc)", self.more_containers))
     }

@@ -14,16 +14,16 @@ use layout::topo::layout::VisualGraph;
 use super::content::{Container, GraphHost, GraphNetwork, wrap};
 use crate::output::fit;
 
-/// Sizes in pixels.
+/// The width of a character. This and the following sizes are in pixels.
 const CHARACTER_WIDTH: f64 = 7.3;
 const LINE_HEIGHT: f64 = 17.0;
 const PADDING: f64 = 9.0;
 const MARGIN: f64 = 16.0;
-/// The free space around a box, across and along the columns.
+/// The horizontal and the vertical free space around a box.
 const SPACE: [f64; 2] = [90.0, 16.0];
-/// How many characters fit into a line: an IPv6 address.
+/// The maximum number of characters in a line, which is enough for an IPv6 address.
 const CHARACTERS: usize = 39;
-/// With more boxes, the library does not search for the order with the fewest crossings, which takes too long.
+/// Above this number of boxes, `layout-rs` is told not to minimise line crossings, because that takes too long.
 const MAX_SORTED_BOXES: usize = 150;
 
 const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bold}.problem{fill:#b42318}\
@@ -146,12 +146,14 @@ impl Picture {
     }
 }
 
-/// Collects the lines that the library has routed. Its boxes have no classes, and it writes only one kind of text.
+/// A render backend that collects only the connecting lines, as SVG paths. cnm draws boxes and text itself, because
+/// `layout-rs` cannot give them CSS classes.
 #[derive(Default)]
 struct Paths(String);
 
 impl RenderBackend for Paths {
-    /// The first pair is the start with its control point. Each further one is a control point with its point.
+    /// Appends a Bézier curve. The first pair in `path` is (start, control point), and each further pair is (control
+    /// point, point).
     fn draw_arrow(
         &mut self,
         path: &[(Point, Point)],

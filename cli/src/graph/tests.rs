@@ -18,7 +18,8 @@ fn container(name: &str, addresses: &[&str], ports: &[&str], problems: &[&str]) 
     Container { name: name.into(), ifname: "eth0".into(), addresses, ports, problems }
 }
 
-/// A network with everything, one whose file was deleted, one with many containers, and two without any.
+/// Returns sample networks: one with ports and problems, one whose file was deleted, one with many containers, and two
+/// without containers.
 fn networks() -> Vec<GraphNetwork> {
     let many = (0..30).map(|number| container(&format!("job{number:02}"), &[&format!("10.9.0.{number}")], &[], &[]));
     let mut many: Vec<Container> = many.collect();

@@ -78,7 +78,7 @@ fn draw_container(container: &Container, name_width: usize, branch: Branch, styl
     text + &problems(&container.problems, bar, style)
 }
 
-/// Problems in several lines, each with `bar` before it.
+/// Formats problems as wrapped lines, each prefixed with the tree's vertical `bar`.
 fn problems(problems: &[String], bar: &str, style: Style) -> String {
     let mut text = String::new();
     for problem in problems {

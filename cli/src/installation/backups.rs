@@ -1,5 +1,5 @@
-//! Keeps the plugins of other projects that `cnm install` replaces, and restores them. A backup is deleted only by its
-//! restoration.
+//! Backs up and restores the other projects' plugins that `cnm install` replaces. A backup is kept until it is
+//! restored.
 
 use std::collections::HashMap;
 use std::fs::{self, Metadata};
@@ -14,19 +14,19 @@ use system::programs::is_own_binary;
 
 use super::transaction::{Content, Transaction, parent};
 
-/// The path of a plugin's backup.
+/// Returns the path of a plugin's backup.
 pub(super) fn backup_path(plugin: &Path) -> PathBuf {
     parent(plugin).join(REPLACED).join(plugin.file_name().unwrap_or_default())
 }
 
-/// Those of the paths at which there is another project's file, also a symbolic link.
+/// Returns the paths that hold a file or symlink that cnm did not install.
 pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
     let mut is_own = HashMap::new();
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
-        // Up to 0.2.0, the plugins are hard links. If `cp` has overwritten one, all have the content of the wrong
-        // plugin.
+        // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one
+        // link, all links hold that one foreign plugin, and must not be backed up.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }
@@ -52,7 +52,8 @@ fn is_backed_up(plugin: &Path) -> bool {
     plugin.symlink_metadata().is_ok_and(|metadata| is_link_of(&metadata, &backup_path(plugin)))
 }
 
-/// Stages the backup of a plugin. A different earlier backup gets a number: `bridge.1`.
+/// Stages the backup of a plugin. An earlier backup with different content is kept under a numbered name, like
+/// `bridge.1`.
 pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Result<(), Error> {
     if is_backed_up(plugin) {
         return Ok(());
@@ -68,8 +69,8 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
     transaction.stage(&backup, Content::Link(plugin))
 }
 
-/// Puts the backups of `plugins` in their places, and returns these. A file that another installer has written since
-/// stays, and so does its backup.
+/// Moves the backups of `plugins` back, and returns the restored paths. If another installer has overwritten a plugin
+/// meanwhile, both its file and the backup stay.
 pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     let foreign = foreign_files(plugins)?;
     let mut restored = Vec::new();

@@ -4,15 +4,16 @@ use std::path::{Path, PathBuf};
 
 use system::file::is_same_file;
 
-/// Where a shell of root searches for commands, in its order.
+/// The search path of root's shell for commands.
 pub(crate) const COMMANDS: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
-/// Where systemd searches for units, in its order.
+/// systemd's search path for units.
 pub(crate) const UNITS: &str = "/etc/systemd/system:/usr/local/lib/systemd/system:/usr/lib/systemd/system";
-/// Where podman searches for network drivers, in its order.
+/// podman's search path for network drivers.
 pub(crate) const DRIVERS: &str =
     "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 
-/// The files with one of the `names` that come before `directory` in `search_path`. A masked unit is no file.
+/// Returns the files with one of the `names` that `search_path` finds before it reaches `directory`. Ignores masked
+/// units, which are symlinks to `/dev/null`.
 pub(crate) fn hiding_files(search_path: &str, directory: &Path, names: &[&str]) -> Vec<PathBuf> {
     let earlier = search_path.split(':').map(Path::new).take_while(|other| !is_same_file(other, directory));
     let mut files: Vec<PathBuf> = earlier.flat_map(|other| names.iter().map(|name| other.join(name))).collect();

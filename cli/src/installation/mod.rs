@@ -1,4 +1,4 @@
-//! The files of `cnm install`: writes them, keeps the plugins that they replace, and records all for `cnm uninstall`.
+//! Installs cnm's files, backs up the plugins that they replace, and records everything for `cnm uninstall`.
 
 mod backups;
 pub(crate) mod hidden;
@@ -20,12 +20,14 @@ use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty}
 
 /// The file with the [`Record`], below `share`.
 const RECORD: &str = "cnm/installed.json";
-/// containerd 2 exits if this directory is deleted. Records of 0.2.0 list it.
+/// The directory of network configurations. It is never deleted, because containerd 2 would exit.
+///
+/// COMPAT(0.2.0): this release's record lists it among the directories to delete.
 const NETWORK_FILES: &str = "/etc/cni/net.d";
 
-/// Something to install.
+/// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
-    /// A copy of a binary for each of several names, which plugins of other projects may have, too.
+    /// The CNI plugins: one copy of the binary for each name. Other projects' plugins may have the same names.
     Plugins { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
     /// podman's drivers: hard links to one copy of a binary. Other projects' drivers may have the same names.
     Drivers { source: PathBuf, directory: &'a Path, names: &'a [&'a str] },
@@ -35,35 +37,36 @@ pub(crate) enum Item<'a> {
     Text { path: PathBuf, text: String },
 }
 
-/// What all installations since the last `cnm uninstall` have created. The paths are without `--root`.
+/// The files and directories that `cnm install` has created since the last `cnm uninstall`. Paths omit the `--root`
+/// prefix.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
     /// The files of [`Item::Plugins`] and [`Item::Drivers`].
     plugins: BTreeSet<PathBuf>,
-    /// All other files.
+    /// The installed files other than plugins and drivers.
     files: BTreeSet<PathBuf>,
-    /// The directories that did not exist.
+    /// The directories that did not exist before the installation.
     directories: BTreeSet<PathBuf>,
     /// The units that an installation has yet to enable.
     #[serde(rename = "pendingUnits", skip_serializing_if = "BTreeSet::is_empty")]
     pending_units: BTreeSet<String>,
 }
 
-/// The installed files of a host, or those below `--root`.
+/// cnm's installed files, on this host or below `--root`.
 pub(crate) struct Installation {
     root: Option<PathBuf>,
     record_file: PathBuf,
     record: Record,
 }
 
-/// The directory `share` that belongs to a directory of commands.
+/// Returns the `share` directory next to `bin_dir`, like `/usr/local/share` for `/usr/local/bin`.
 pub(crate) fn share_directory(bin_dir: &Path) -> PathBuf {
     bin_dir.with_file_name("share")
 }
 
 impl Installation {
-    /// Reads the record that belongs to `bin_dir`. It is empty if nothing is installed.
+    /// Reads the record of the installation in `bin_dir`. The record is empty if nothing is installed.
     pub(crate) fn open(root: Option<&Path>, bin_dir: &Path) -> Result<Self, Error> {
         let root = root.map(|root| std::path::absolute(root).unwrap_or_else(|_| root.into()));
         let mut installation = Self { root, record_file: PathBuf::new(), record: Record::default() };
@@ -85,7 +88,7 @@ impl Installation {
         !self.record.files.is_empty()
     }
 
-    /// The absolute path that a path has below `--root`.
+    /// Makes a path absolute, and prefixes it with `--root` if that option is given.
     pub(crate) fn locate(&self, path: &Path) -> PathBuf {
         match &self.root {
             Some(root) => root.join(path.strip_prefix("/").unwrap_or(path)),
@@ -93,31 +96,32 @@ impl Installation {
         }
     }
 
-    /// The inverse of [`Self::locate`].
+    /// Removes the `--root` prefix that [`Self::locate`] has added.
     pub(crate) fn without_root(&self, path: &Path) -> PathBuf {
         let relative = self.root.as_ref().and_then(|root| path.strip_prefix(root).ok());
         Path::new("/").join(relative.unwrap_or(path))
     }
 
-    /// The directories with plugins and drivers.
+    /// Returns the directories with plugins and drivers.
     pub(crate) fn plugin_directories(&self) -> BTreeSet<PathBuf> {
         self.record.plugins.iter().map(|path| self.locate(parent(path))).collect()
     }
 
-    /// Records a directory and its parents, as far as they do not exist. [`Self::remove`] deletes them if they are
-    /// empty.
+    /// Records a directory and its ancestors if they do not exist yet, so that [`Self::remove`] deletes them when they
+    /// are empty.
     pub(crate) fn record_missing(&mut self, directory: &Path) {
         for missing in directory.ancestors().take_while(|directory| !directory.exists()) {
             self.record.directories.insert(self.without_root(missing));
         }
     }
 
-    /// The units that the next installation enables, also if it is the repetition of an interrupted one.
+    /// Returns the units that still have to be enabled. They are saved, so that repeating an interrupted installation
+    /// enables them.
     pub(crate) const fn pending_units(&mut self) -> &mut BTreeSet<String> {
         &mut self.record.pending_units
     }
 
-    /// Writes the record.
+    /// Writes the installation's record to `installed.json`.
     pub(crate) fn save(&self) -> Result<(), Error> {
         Transaction::run(|transaction| self.stage_record(transaction))
     }
@@ -127,8 +131,8 @@ impl Installation {
         transaction.stage(&self.record_file, Content::Text(&(record + "\n")))
     }
 
-    /// Installs the items in their order, or nothing. Returns the directories to which it has moved plugins of other
-    /// projects.
+    /// Installs all items in order, or none after a failure. Returns the directories in which other projects' plugins
+    /// were backed up.
     pub(crate) fn install(&mut self, items: &[Item<'_>]) -> Result<BTreeSet<PathBuf>, Error> {
         let mut plugins = Vec::new();
         let mut files = vec![self.record_file.clone()];
@@ -146,7 +150,7 @@ impl Installation {
 
         let foreign = foreign_files(&plugins)?;
         Transaction::run(|transaction| {
-            // The record comes first, so that a killed installation can be removed.
+            // Write the record first, so that `cnm uninstall` can clean up if this process is killed.
             self.stage_record(transaction)?;
             transaction.commit()?;
 
@@ -154,7 +158,7 @@ impl Installation {
             items.iter().try_for_each(|item| item.stage(transaction))
         })?;
 
-        // A killed installation may have left its temporary files there.
+        // A killed installation may have left temporary files in the backup directories.
         for directory in self.backup_directories() {
             delete_staging(&directory).map_err(|error| Error::io("clean", &directory, error)).unwrap_or_else(warn);
         }
@@ -179,7 +183,8 @@ impl Installation {
         Ok(restored)
     }
 
-    /// The backups that [`Self::restore_plugins`] has left, because another installer has written the plugins since.
+    /// Returns the backups that [`Self::restore_plugins`] did not restore, because another installer has overwritten
+    /// the plugins.
     pub(crate) fn remaining_backups(&self) -> Vec<PathBuf> {
         let files = |directory: PathBuf| {
             file::file_names(&directory).unwrap_or_default().into_iter().map(move |name| directory.join(name))
@@ -187,9 +192,10 @@ impl Installation {
         self.backup_directories().into_iter().flat_map(files).collect()
     }
 
-    /// Removes all files, and restores the replaced plugins. Returns the paths of those. It can be repeated.
+    /// Removes all installed files, restores the replaced plugins, and returns the restored paths. Can be repeated
+    /// after a failure.
     pub(crate) fn remove(&self) -> Result<Vec<PathBuf>, Error> {
-        // The backups return first, because runtimes may be calling these plugins.
+        // Restore the backups before deleting anything, because runtimes may be calling these plugins.
         let plugins = self.plugins();
         let foreign = foreign_files(&plugins)?;
         let is_deleted = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
@@ -204,7 +210,7 @@ impl Installation {
             delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
 
-        // The command and the record come last, so that it can be run again after a failure.
+        // Delete `cnm` and the record last, so that `cnm uninstall` can be repeated after a failure.
         let is_command = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
         let (commands, others): (Vec<_>, Vec<_>) = files.iter().partition(is_command);
         others.into_iter().try_for_each(|path| remove_file(path))?;
@@ -225,11 +231,12 @@ impl Installation {
 impl Item<'_> {
     fn stage(&self, transaction: &mut Transaction) -> Result<(), Error> {
         match self {
-            // No links: `cp` writes through them, so one copied plugin would replace all.
+            // Use copies, not links: `cp` writes through a link, so overwriting one plugin would replace all plugins.
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }
-            // No symbolic links: `cnm install` and `cnm uninstall` of 0.3.0 would keep them as another project's files.
+            // COMPAT(0.3.0): use hard links, because that release's `install` and `uninstall` take symlinks for another
+            // project's files.
             Self::Drivers { source, directory, names } => names
                 .iter()
                 .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),

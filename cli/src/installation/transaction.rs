@@ -1,7 +1,7 @@
 //! Replaces several files, or none of them.
 //!
-//! Everything that needs space is written to a staging directory beside each file first. Then the files are renamed, so
-//! a runtime that starts a plugin gets the old or the new one, and never the error "text file busy".
+//! All new files are first written to a staging directory next to their destinations, and then renamed. A runtime that
+//! starts a plugin meanwhile gets the old or the new binary, and never the error "text file busy".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -13,21 +13,21 @@ use std::time::SystemTime;
 use cni::Error;
 use system::file;
 
-/// The subdirectory with the new files, and with links to the old ones.
+/// The staging subdirectory. It holds the new files, and hard links to the old files for a rollback.
 const STAGING: &str = ".cnm-install";
-/// The temporary files of 0.2.0.
+/// COMPAT(0.2.0): the temporary files that a killed installation of that release leaves.
 const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 
-/// What a new file has.
+/// The content of a file to install.
 #[derive(Clone, Copy)]
 pub(super) enum Content<'a> {
     /// A copy of this binary.
     Binary(&'a Path),
-    /// A copy of this binary, which is a hard link to its other shared copies on the same file system.
+    /// A copy of this binary. All such copies on one file system are hard links to a single file.
     SharedBinary(&'a Path),
-    /// This text.
+    /// A text file with this content.
     Text(&'a str),
-    /// It is a hard link to this file.
+    /// A hard link to this file.
     Link(&'a Path),
 }
 
@@ -35,16 +35,17 @@ pub(super) enum Content<'a> {
 struct Staged {
     path: PathBuf,
     new: PathBuf,
-    /// A link to the file that it replaces.
+    /// A hard link to the replaced file, for a rollback. `None` if `path` did not exist.
     old: Option<PathBuf>,
 }
 
 /// The files that are being replaced.
 pub(super) struct Transaction {
-    /// The modification time of all copies. A plugin recognises the copies of its own binary by it.
+    /// The modification time of all written files. A plugin recognises copies of its own binary by their size and this
+    /// time.
     time: SystemTime,
     staged: Vec<Staged>,
-    /// How many of `staged` are in their places.
+    /// How many of the `staged` files have been renamed to their destinations.
     committed: usize,
     /// The directories that have a staging directory.
     directories: BTreeSet<PathBuf>,
@@ -54,7 +55,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Commits the files that `stage` names. After a failure, it restores all files and directories.
+    /// Calls `stage`, and commits the files that it has staged. After a failure, restores all files and directories.
     pub(super) fn run(stage: impl FnOnce(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         let mut transaction = Self {
             time: SystemTime::now(),
@@ -75,7 +76,8 @@ impl Transaction {
         }))
     }
 
-    /// Prepares a file. It changes nothing yet but missing directories.
+    /// Writes a file to the staging directory, and creates missing parent directories. `path` itself is not changed
+    /// yet.
     pub(super) fn stage(&mut self, path: &Path, content: Content<'_>) -> Result<(), Error> {
         self.try_stage(path, content).map_err(|error| match content {
             Content::Binary(source) | Content::SharedBinary(source) if !source.exists() => {
@@ -116,7 +118,7 @@ impl Transaction {
         self.write(path, 0o755, |file| io::copy(&mut File::open(source)?, file).map(drop))
     }
 
-    /// Creates a hard link to the staged copy of a binary, or else another copy.
+    /// Creates `path` as a hard link to an already staged copy of `source`. Copies `source` if that is not possible.
     fn share_binary(&mut self, source: &Path, path: &Path) -> io::Result<()> {
         // A file system without hard links returns EPERM or EOPNOTSUPP.
         const CANNOT_LINK: [ErrorKind; 3] =
@@ -151,7 +153,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Puts the files that are staged so far in their places, in their order.
+    /// Renames the staged files to their destinations, in the order in which they were staged.
     pub(super) fn commit(&mut self) -> Result<(), Error> {
         while let Some(Staged { path, new, .. }) = self.staged.get(self.committed) {
             fs::rename(new, path).map_err(|error| Error::io("install", path, error))?;
@@ -176,7 +178,7 @@ impl Transaction {
     }
 }
 
-/// Deletes the temporary files in a directory, also those of a killed process.
+/// Deletes the temporary files in a directory, including any that a killed installation has left.
 pub(super) fn delete_staging(directory: &Path) -> io::Result<()> {
     EARLIER_STAGING.iter().try_for_each(|name| file::remove(&directory.join(name)))?;
     let staging = directory.join(STAGING);
@@ -193,7 +195,7 @@ pub(super) fn remove_if_empty(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// The directory of a file.
+/// Returns the directory of a file.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }

@@ -1,4 +1,4 @@
-//! The systemd units of an installation: they name its directories, and run if they are enabled.
+//! Writes the installation's directories into the systemd units, and starts the enabled units.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,8 @@ pub(crate) const AGENT_UNIT: &str = "overlay-agent.service";
 pub(crate) const REPAIR_UNIT: &str = "cnm-repair.service";
 /// The unit with the socket of Docker's driver.
 pub(crate) const DOCKER_UNIT: &str = "cnm-overlay.socket";
-/// The units that the first installation enables. The agent needs a configuration first.
+/// The units that the first installation enables. `overlay-agent` is not among them, because it needs a configuration
+/// first.
 pub(crate) const DEFAULT_UNITS: [&str; 2] = [REPAIR_UNIT, DOCKER_UNIT];
 
 /// Runs `systemctl`, and returns its output.
@@ -35,11 +36,11 @@ pub(crate) fn start_enabled() -> String {
     text
 }
 
-/// A unit of `packaging/systemd` with the absolute path of its binary, and with `CNI_PATH` if cnm would not look in
-/// `plugin_dir` first.
+/// Fills in a unit template from `packaging/systemd`: makes the binary's path absolute, and sets `CNI_PATH` if
+/// `plugin_dir` is not the default.
 ///
 /// # Errors
-/// If a unit cannot contain the name of a directory.
+/// If a directory's path has characters that are special in unit files.
 pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path) -> Result<String, Error> {
     let bin_text = unit_text(bin_dir)?;
     let plugin_text = unit_text(plugin_dir)?;
@@ -66,7 +67,7 @@ pub(crate) fn is_default_plugin_dir(directory: &Path) -> bool {
     PLUGINS.split(':').next().map(Path::new) == Some(directory)
 }
 
-/// A directory as it is written in a unit.
+/// Escapes a directory's path for a unit file. Fails if the path has characters that cannot be used there.
 fn unit_text(directory: &Path) -> Result<String, Error> {
     let is_special = |character: char| character.is_control() || "\"'\\$:".contains(character);
     let text = directory.to_str().filter(|text| !text.contains(is_special)).ok_or_else(|| {

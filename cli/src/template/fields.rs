@@ -1,16 +1,16 @@
-//! What a template can use of Docker's objects, but `{{json .}}` does not print: Go leaves out empty fields, and has
-//! another name for `Id`.
+//! The fields that Docker's templates can use although `{{json .}}` does not print them: empty fields, which Go omits,
+//! and Go's field names, like `ID` for `Id`.
 
 use serde_json::{Map, Value, json};
 
 use super::time::{go_time, rfc3339};
 
-/// Fields that JSON does not have if they are empty.
+/// The fields that Docker omits from its JSON if they are empty.
 const OPTIONAL: [&str; 4] = ["Gateway", "IPRange", "Peers", "Services"];
 /// Go's name of the field `AuxiliaryAddresses`.
 const AUX_ADDRESS: &str = "AuxAddress";
 
-/// Adds these fields to what `docker network inspect` prints of a network.
+/// Adds the template-only fields to a network's `docker network inspect` JSON.
 pub(super) fn add(network: &mut Value) {
     if network["Id"].is_null() {
         return;
@@ -32,7 +32,7 @@ pub(super) fn add(network: &mut Value) {
     }
 }
 
-/// Undoes [`add`] for an object that `json` prints.
+/// Removes the fields that [`add`] has added, before the template function `json` prints an object.
 pub(super) fn remove(object: &mut Map<String, Value>) {
     let is_network = object.contains_key("IPAM");
     if !is_network && !object.contains_key(AUX_ADDRESS) {

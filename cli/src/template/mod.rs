@@ -13,14 +13,14 @@ use serde_json::{Map, Value};
 use crate::output::Style;
 pub(crate) use time::go_time;
 
-/// The field with the labels of an object. In a template, it is a function.
+/// The field that holds a network's labels. Templates call it as a function: `{{.Label "KEY"}}`.
 pub(crate) const LABEL: &str = "Label";
 /// The beginning of a format whose output has aligned columns and headings.
 const TABLE: &str = "table";
 /// The fields that Docker's `table` prints.
 const DEFAULT_COLUMNS: &str = "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}";
-/// What Go does with the types of Docker's fields, as patterns and their replacements. The template engine has neither
-/// methods nor structures.
+/// Regular expressions and their replacements, which rewrite uses of Go methods and structs, like `.Created.Unix`, to
+/// function calls. The template engine supports neither methods nor structs.
 const REPLACEMENTS: [(&str, &str); 4] = [
     (r"((?:\$\w*)?\.Created)\.Unix\b", "(timeUnix $1)"),
     (r"((?:\$\w*)?\.Created)\.Format\b", "timeFormat $1"),
@@ -30,9 +30,9 @@ const REPLACEMENTS: [(&str, &str); 4] = [
 
 /// A parsed `--format`.
 pub(crate) struct Format {
-    /// Fails if a field does not exist.
+    /// The template in the mode that fails on a missing field.
     strict: Template,
-    /// Prints `<no value>` for it.
+    /// The template in the mode that prints `<no value>` for a missing field.
     lenient: Template,
     /// Whether the output has headings.
     pub(crate) is_table: bool,
@@ -40,18 +40,15 @@ pub(crate) struct Format {
 
 impl Format {
     /// Parses a format: a Go template, `json`, or `table` and a template whose columns are separated by `\t`.
-    ///
-    /// # Errors
-    /// If the template is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
         let (text, is_table) = match text.strip_prefix(TABLE) {
             Some("") => (DEFAULT_COLUMNS, true),
             Some(columns) if columns.starts_with(' ') => (columns.trim_start(), true),
             _ => (text, false),
         };
-        // In single quotes, a shell does not replace these.
+        // Expand `\t` and `\n`, which a shell passes literally inside single quotes.
         let text = if text == "json" { "{{json .}}".into() } else { text.replace("\\t", "\t").replace("\\n", "\n") };
-        // The template engine calls a function of an object only by `call`.
+        // The template engine needs the keyword `call` to invoke a function that is stored in a field.
         let text = text
             .replace(".Label \"", "call .Label \"")
             .replace(".Label `", "call .Label `")
@@ -91,8 +88,8 @@ impl Format {
             Arc::make_mut(fields).insert(LABEL.into(), label_function(labels));
         }
         let line = match self.strict.execute_to_string(&data) {
-            // Labels and the keys of plugins may be missing. Other names are fields, and begin with an upper-case
-            // letter.
+            // Tolerate a missing label or plugin key. A missing name with an upper-case initial is a misspelt field,
+            // and stays an error.
             Err(TemplateError::MissingKey { key }) if !key.starts_with(char::is_uppercase) => {
                 self.lenient.execute_to_string(&data)
             }
@@ -102,8 +99,8 @@ impl Format {
     }
 }
 
-/// The function of `{{.Label "KEY"}}`, which returns the value of a label. In the headings, `labels` is a string, and
-/// the function returns the last part of the key, like Docker's.
+/// Returns the function behind `{{.Label "KEY"}}`, which looks up a label. In a table's heading row, `labels` is a
+/// string, and the function returns the key's last part, as in Docker.
 fn label_function(labels: GoValue) -> GoValue {
     GoValue::Function(Arc::new(move |arguments| {
         let key = argument(arguments, 0).to_string();
@@ -118,7 +115,7 @@ fn invalid(error: &TemplateError) -> Error {
     Error::config(format!("--format: {error}")).with_details("`{{json .}}` prints all fields that a template can use")
 }
 
-/// The heading of a column: `CreatedAt` becomes `CREATED AT`.
+/// Converts a field name to a column heading: `CreatedAt` becomes `CREATED AT`.
 fn heading(field: &str) -> String {
     if field == "ID" {
         return "NETWORK ID".into();
@@ -147,7 +144,7 @@ fn functions(template: Template) -> Template {
         .func("title", text(title))
         .func("timeRFC3339", text(time::rfc3339))
         .func("timeUnix", |arguments| {
-            // In the headings of a table, the time is the name of the field.
+            // In a table's heading row, the argument is the heading instead of a time, and is returned unchanged.
             let created = argument(arguments, 0);
             let is_time = time::format(&created.to_string(), "").is_some();
             Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
@@ -177,7 +174,7 @@ fn functions(template: Template) -> Template {
             let padded = if text.is_empty() { text } else { format!("{}{text}{}", spaces(1), spaces(2)) };
             Ok(GoValue::String(padded.into()))
         })
-        // Go returns an empty text for a label that does not exist.
+        // Go's `index` returns an empty string for a missing label.
         .func("index", |arguments| {
             let found = arguments.iter().skip(1).try_fold(argument(arguments, 0), |value, key| value.index(key))?;
             Ok(if found == GoValue::Nil { GoValue::String("".into()) } else { found })
@@ -189,7 +186,7 @@ fn functions(template: Template) -> Template {
         })
 }
 
-/// An argument of a function; `Nil` if it is missing.
+/// Returns an argument of a template function, or `Nil` if the argument is missing.
 fn argument(arguments: &[GoValue], index: usize) -> GoValue {
     arguments.get(index).cloned().unwrap_or(GoValue::Nil)
 }

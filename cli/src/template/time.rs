@@ -16,9 +16,9 @@ const MONTHS: [&str; 12] = [
     "November",
     "December",
 ];
-/// From the first of January 1970 on.
+/// The weekdays, starting with Thursday because 1970-01-01 was a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
-/// Go's time for "never", which networks without a file have: the year 1, in seconds since 1970.
+/// Go's zero time (the year 1) as a Unix timestamp. It is the creation time of networks without a file.
 const ZERO_TIME: i64 = -62_135_596_800;
 
 /// Converts a time like `2026-12-18T16:38:19Z` to `2026-12-18 16:38:19 +0000 UTC`.
@@ -26,19 +26,19 @@ pub(crate) fn go_time(time: &str) -> String {
     time.strip_suffix('Z').map_or_else(|| time.to_owned(), |time| format!("{} +0000 UTC", time.replace('T', " ")))
 }
 
-/// The opposite of [`go_time`].
+/// Converts the output of [`go_time`] back to RFC 3339.
 pub(super) fn rfc3339(time: &str) -> String {
     time.replace(" +0000 UTC", "Z").replace(' ', "T")
 }
 
-/// The seconds since 1970 of a [`go_time`].
+/// Converts the output of [`go_time`] to a Unix timestamp.
 pub(super) fn unix_seconds(time: &str) -> i64 {
     let since = humantime::parse_rfc3339(&rfc3339(time)).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     since.and_then(|since| since.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
 }
 
-/// Prints a [`go_time`] like Go's `Format`: the layout shows how 2006-01-02 15:04:05 would look. `None` if it is no
-/// time.
+/// Formats a [`go_time`] like Go's `Time.Format`, whose `layout` shows how 2006-01-02 15:04:05 would look. Returns
+/// `None` if `time` is invalid.
 pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let numbers: Vec<usize> = time.split(['-', ' ', ':']).map_while(|part| part.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return None };
@@ -63,7 +63,7 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
         (".999999", ""),
         (".999", ""),
     ];
-    // A part is before those with which it begins.
+    // The first match wins, so a layout element must come before its own prefixes: `2006` before `2`.
     let mut parts = Vec::from(texts.map(|(part, text)| (part, text.to_owned())));
     parts.extend([("2006", format!("{year:04}")), ("15", two_digits(hour)), ("06", two_digits(year % 100))]);
     parts.extend([("pm", noon.to_lowercase()), ("_2", format!("{day:2}"))]);

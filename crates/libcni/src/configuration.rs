@@ -23,30 +23,31 @@ const BUILT_IN: [&str; 3] = [
 
 /// The name of `docker run --network` for the default network. No new network can have it.
 pub const PREDEFINED: &str = "default";
-/// The time of networks that have no file, as Docker prints it.
+/// The creation time of a network without a file: Go's zero time, as Docker prints it.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
 /// A network: a list of plugins with a name.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NetworkConfig {
-    /// `name`.
+    /// The network's name, from the key `name`.
     pub name: String,
-    /// The version for the requests to the plugins: `cniVersion`, or the highest known one of `cniVersions`. It may be
-    /// unknown. Empty means 0.1.0.
+    /// The CNI version of the requests to the plugins: the highest supported version in `cniVersions` and `cniVersion`,
+    /// or else `cniVersion` as written. An empty string means 0.1.0.
     pub version: String,
     /// `disableCheck`: CHECK succeeds without calling the plugins.
     pub disable_check: bool,
     /// `disableGC`: GC does nothing.
     pub disable_gc: bool,
-    /// In the order of ADD. There is at least one.
+    /// The plugins in the order in which ADD calls them. Never empty.
     pub plugins: Vec<Plugin>,
     /// The configuration that is saved with each attachment, because DEL may come after the file was deleted.
     pub bytes: Vec<u8>,
-    /// Empty if the network is built in, or the configuration was saved with an attachment.
+    /// The configuration file. Empty if the network is built in, or was read from a saved attachment.
     pub file: PathBuf,
-    /// Whether the network is known only by the saved result of a container. Its file is elsewhere, or nowhere.
+    /// Whether the network is known only from a container's saved result, because its file is deleted or in another
+    /// directory.
     pub is_from_cached_result: bool,
-    /// What engines know about the network.
+    /// The network's id, labels, options and origin.
     pub metadata: Metadata,
 }
 
@@ -57,7 +58,7 @@ pub struct Plugin {
     pub name: String,
     /// The plugin's part of the file.
     pub conf: Json,
-    /// The capabilities that are `true`.
+    /// The names of the capabilities that the plugin's configuration enables.
     pub capabilities: Vec<String>,
 }
 
@@ -100,7 +101,7 @@ impl NetworkConfig {
         })
     }
 
-    /// The plugin that connects the container. Nomad lists `loopback` before it.
+    /// Returns the plugin that connects the container: the first one other than `loopback`, which Nomad lists first.
     #[must_use]
     pub fn main_plugin(&self) -> &Plugin {
         &self.plugins[self.main_plugin_index()]
@@ -152,18 +153,15 @@ impl NetworkConfig {
         })
     }
 
-    /// Reads the configuration that was saved with an attachment. `directory` may have a directory with more plugins of
-    /// the network, which libcni does not save.
-    ///
-    /// # Errors
-    /// If the configuration is invalid.
+    /// Parses the configuration that was saved with an attachment. Also loads the plugin files in `directory/NETWORK`,
+    /// because libcni does not save them.
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
         Ok(Self { file: PathBuf::new(), ..read(bytes, &directory.join("saved"))? })
     }
 
-    /// The version as a value.
+    /// Parses the network's CNI version.
     ///
     /// # Errors
     /// Code 1 if the version is unknown.
@@ -179,17 +177,17 @@ impl NetworkConfig {
         })
     }
 
-    /// Whether the network exists without a file and without a container.
+    /// Whether the network comes neither from a file nor from a saved result, like `bridge`, `host` and `none`.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
 
-    /// When the file was written.
+    /// Returns the modification time of the network's file.
     pub fn modified(&self) -> Option<SystemTime> {
         fs::metadata(&self.file).and_then(|file| file.modified()).ok()
     }
 
-    /// When the file was written, like `2026-12-18T16:38:19Z`.
+    /// Returns the network's creation time, like `2026-12-18T16:38:19Z`. This is the modification time of its file.
     pub fn created(&self) -> String {
         self.modified().map_or_else(|| NO_TIME.to_owned(), |time| humantime::format_rfc3339_seconds(time).to_string())
     }
@@ -219,7 +217,7 @@ impl Plugin {
         PluginKind::from_name(&self.name)
     }
 
-    /// The configuration for the plugin's stdin: its part of the file with the name and the version of the network.
+    /// Returns the JSON for the plugin's stdin: the plugin's configuration plus the network's name and CNI version.
     pub fn request(&self, network: &NetworkConfig) -> Value {
         let mut request = json!(self.conf);
         request["name"] = json!(network.name);
@@ -228,10 +226,10 @@ impl Plugin {
     }
 }
 
-/// What [`read_directory`] has found.
+/// The networks and the invalid files in a configuration directory.
 #[derive(Debug, Default)]
 pub struct Directory {
-    /// In the order of their files.
+    /// The valid networks, in the order of their files.
     pub networks: Vec<NetworkConfig>,
     /// Files that cannot be used, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
@@ -246,13 +244,14 @@ pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option
     })
 }
 
-/// Finds a network by its name, or by its id as `cnm ls` prints it. For commands that ask whether a name is free.
+/// Finds a network by its name, its full id, or the short id that `cnm ls` prints. Other id prefixes do not match, so
+/// commands can use this to test whether a name is free.
 pub fn find_exact_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     find_network(networks, argument)
         .filter(|NetworkConfig { name, metadata, .. }| [name, &metadata.id, short_id(&metadata.id)].contains(&argument))
 }
 
-/// The first file of a directory, in the order of containerd and CRI-O, which use it for pods.
+/// Returns the alphabetically first configuration file in a directory. containerd and CRI-O use that file for pods.
 ///
 /// # Errors
 /// Code 5 if the directory cannot be read.
@@ -262,7 +261,7 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
     Ok(files.into_iter().next())
 }
 
-/// Reads all networks of a directory, and adds the built-in ones. It may be missing.
+/// Reads all networks in a directory, and adds the built-in networks. A missing directory counts as empty.
 ///
 /// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in
 /// libcni. If the user may not read the directory, it is listed as an invalid file.
@@ -304,8 +303,8 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     Ok(content)
 }
 
-/// The files of a directory that have one of these extensions, sorted. There are none if it does not exist, or if only
-/// root may read it, as after the start of containerd: other users have networks of their own.
+/// Returns the sorted files in a directory that have one of the `extensions`. A missing or forbidden directory counts
+/// as empty: containerd makes it readable only by root, and other users must still be able to list their own networks.
 fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
@@ -321,7 +320,7 @@ fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The plugins in the directory beside a list that has the network's name. libcni appends them to the list.
+/// Reads the plugin files (`*.conf`) in a network's subdirectory. libcni appends these plugins to the network's list.
 fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
     let read = |path: &PathBuf| {
         let bytes = fs::read(path).map_err(|error| Error::new(Code::Io, error.to_string()))?;
@@ -334,7 +333,7 @@ fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
         .collect()
 }
 
-/// The list with the plugins of the directory, so that DEL does not need the directory.
+/// Returns the configuration with all `plugins` inlined, so that DEL does not need the network's subdirectory.
 fn with_all_plugins(document: &Json, plugins: &[Plugin]) -> Vec<u8> {
     let mut document = document.clone();
     document.set("loadOnlyInlinedPlugins", true.into());
@@ -350,7 +349,7 @@ fn parse_file(bytes: &[u8]) -> Result<Json, Error> {
     Json::parse(bytes)
 }
 
-/// Reads a boolean. libcni also accepts the strings "true" and "false" in any letter case.
+/// Reads a boolean. Like libcni, also accepts the case-insensitive strings "true" and "false".
 fn flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
     match conf.get(key)?.map(|node| node.value()) {
         Some(Json::String(text)) if text.eq_ignore_ascii_case("true") => Ok(true),
@@ -359,7 +358,7 @@ fn flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
     }
 }
 
-/// The highest known version of `cniVersions` and `cniVersion`. If none is known, `cniVersion`.
+/// Returns the highest supported version in `cniVersions` and `cniVersion`, or else `cniVersion` as written.
 fn version(conf: &Node<'_>) -> Result<String, Error> {
     let single = conf.text("cniVersion")?.unwrap_or_default();
     let all = conf.strings("cniVersions")?;

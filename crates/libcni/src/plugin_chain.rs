@@ -40,7 +40,8 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// Code 1 if the CNI version of the network is unknown.
     pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
-        // Plugins fail if the path is not a network namespace. If it is missing or empty, DEL works.
+        // Plugins fail if the path is a file but not a network namespace. Pass an empty path instead, which DEL
+        // accepts.
         let netns = Path::new(&attachment.netns);
         let is_other_file = netns.exists() && !named_netns::is_namespace(netns);
         let args: Vec<String> = attachment.args.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -62,10 +63,7 @@ impl<'a> PluginChain<'a> {
         self.runtime.call(command, plugin, request, &self.variables)
     }
 
-    /// Calls `program` in place of one plugin, with the saved result.
-    ///
-    /// # Errors
-    /// The error of the program.
+    /// Calls the binary `program` instead of the installed `plugin`, with the saved result as `prevResult`.
     pub fn call_program(&self, command: Command, plugin: &Plugin, program: &Path) -> Result<(), Error> {
         let request = self.request(plugin, self.saved_result().as_ref()).to_string();
         let variables = self.runtime.variables(command.as_str(), &self.variables);
@@ -73,7 +71,7 @@ impl<'a> PluginChain<'a> {
         output.map(drop).map_err(|error| error.context(program.display()))
     }
 
-    /// The configuration for a plugin's stdin.
+    /// Returns the JSON for a plugin's stdin, with `prevResult` and `runtimeConfig`.
     pub(crate) fn request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = plugin.request(self.network);
         if let Some(result) = prev_result {
@@ -90,7 +88,8 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Like [`PluginChain::request`], with the keys that ask for the behaviour of Docker and podman.
+    /// Returns the request for ADD: [`PluginChain::request`] plus the keys that make cnm's plugins treat ports and
+    /// addresses as Docker and podman do.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {
@@ -102,7 +101,8 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Calls ADD of all plugins and returns the last result. If one fails, calls DEL of those that were called.
+    /// Calls ADD of all plugins and returns the last result. If a plugin fails, calls DEL of that plugin and all
+    /// earlier ones.
     ///
     /// # Errors
     /// The error of the plugin that failed, and errors of DEL.
@@ -112,8 +112,8 @@ impl<'a> PluginChain<'a> {
             let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
             match added.and_then(|stdout| self.parse_answer(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
-                // The interface belongs to something else, and some plugins would delete it in DEL. DEL is not
-                // necessary here: a plugin whose ADD fails has to clean up itself.
+                // Skip DEL: the interface existed before this ADD, and some plugins would delete it. A plugin whose ADD
+                // fails has to clean up after itself anyway.
                 Err(error) if index <= self.network.main_plugin_index() && ifname_state == IfnameState::Taken => {
                     return Err(error);
                 }
@@ -127,9 +127,9 @@ impl<'a> PluginChain<'a> {
         Ok(result.unwrap_or_default())
     }
 
-    /// Calls DEL of `plugins`, also after a failure. Returns all errors.
+    /// Calls DEL of `plugins` in reverse order, continuing after failures. Returns all errors.
     fn del(&self, plugins: &[Plugin], prev_result: Option<&Object>) -> Vec<Error> {
-        // DEL gets a result since CNI 0.4.0.
+        // DEL receives `prevResult` only since CNI 0.4.0.
         let prev_result = if self.version >= Version::V0_4_0 { prev_result } else { None };
         plugins.iter().rev().filter_map(|plugin| self.call(Command::Del.as_str(), plugin, prev_result).err()).collect()
     }
@@ -157,7 +157,7 @@ impl<'a> PluginChain<'a> {
         Ok(true)
     }
 
-    /// The saved result, converted to the version of the configuration. `None` if that is not possible.
+    /// Returns the saved result in the network's CNI version, or `None` if it is missing or cannot be converted.
     pub(crate) fn saved_result(&self) -> Option<Object> {
         let result = self.attachment.result.as_ref()?;
         if result.get("cniVersion").and_then(Value::as_str) == Some(self.version.as_str()) {
@@ -184,7 +184,7 @@ impl<'a> PluginChain<'a> {
 /// Calls ADD and saves the result in the attachment's file.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub fn attach(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -195,8 +195,8 @@ pub fn attach(
     runtime.refuse_ignored_keys(network)?;
 
     let chain = PluginChain::new(runtime, network, attachment)?;
-    // If the process is killed during ADD, DEL finds the attachment by this file. It must not find an interface that
-    // belongs to something else.
+    // Save the attachment before ADD, so that a later DEL can clean up if this process is killed. Skip this if the
+    // interface already exists, because that DEL would delete somebody else's interface.
     if ifname_state == IfnameState::Free {
         runtime.cache.write(attachment)?;
     }
@@ -209,7 +209,7 @@ pub fn attach(
     });
 
     if added.is_err() && ifname_state == IfnameState::Free {
-        // Ignore a second error: the first one is more useful.
+        // Ignore an error of this clean-up: the original error is more useful.
         let _ = runtime.cache.remove(attachment);
     }
     added
@@ -218,7 +218,7 @@ pub fn attach(
 /// Calls DEL for a saved attachment and deletes its file. Uses the configuration with which it was attached.
 ///
 /// # Errors
-/// All errors of the plugins. Then the file is kept, so that DEL can be repeated.
+/// If a plugin fails. The attachment's file is then kept, so that DEL can be repeated.
 pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_detaching(&network, attachment);
@@ -232,10 +232,7 @@ pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     Err(join_errors(&errors).context(context))
 }
 
-/// The configuration with which the sandbox was attached. If it was not saved, the current one.
-///
-/// # Errors
-/// If there is neither.
+/// Returns the network configuration that was saved with an attachment, or else the network's current configuration.
 pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkConfig, Error> {
     let Attachment { network: name, config, .. } = attachment;
     let saved = NetworkConfig::from_saved(config, &runtime.config_dir).ok().filter(|network| network.name == *name);
@@ -247,14 +244,11 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
 }
 
 /// Parses a result of ADD. `default` is its version if it has no `cniVersion`.
-///
-/// # Errors
-/// If it is not valid.
 pub fn parse_result(result: &Object, default: Version) -> Result<AddResult, Error> {
     AddResult::parse(&Node::root(&Json::parse(json!(result).to_string().as_bytes())?), default)
 }
 
-/// One error with the code of the first one and the messages of all.
+/// Combines errors into one error that has the first error's code and all messages.
 pub fn join_errors(errors: &[Error]) -> Error {
     if let [error] = errors {
         return error.clone();

@@ -22,7 +22,7 @@ impl Sandbox {
     /// Reads an argument: a path if it contains a slash, otherwise a name.
     ///
     /// # Errors
-    /// Code 8 if it is not a valid name.
+    /// Code 8 if the argument is neither a path nor a valid name.
     pub fn from_argument(argument: &str) -> Result<Self, Error> {
         let path = if argument.contains('/') {
             let directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
@@ -36,13 +36,13 @@ impl Sandbox {
         Ok(Self { name: argument.to_owned(), path })
     }
 
-    /// The sandbox at the path of an attachment.
+    /// Returns the sandbox at `path`, such as the path in a saved attachment.
     pub fn at(path: &str) -> Self {
         Self { name: short_name(path).to_owned(), path: path.to_owned() }
     }
 
-    /// The container id that cnitool uses for the same path, so that cnitool and `cnm` can disconnect what the other
-    /// has connected.
+    /// Derives a container id from the sandbox's path in the same way as cnitool, so that either tool can disconnect a
+    /// sandbox that the other connected.
     pub fn container_id(&self) -> String {
         let digest = Sha512::digest(self.path.as_bytes());
         digest.iter().take(10).fold(String::from("cnitool-"), |id, byte| format!("{id}{byte:02x}"))
@@ -56,16 +56,16 @@ impl Sandbox {
     /// Whether the sandbox has an interface with this name.
     ///
     /// # Errors
-    /// Code 8 if it is not a network namespace.
+    /// Code 8 if the sandbox's path is not a network namespace.
     pub fn has_interface(&self, name: &str) -> Result<bool, Error> {
         let link = self.open()?.link(Netns::Sandbox, &LinkName::Name(name.to_owned()));
         Ok(link.map_err(|error| self.kernel_error(&error))?.is_some())
     }
 
-    /// The first of `{prefix}0`, `{prefix}1`, … that is no interface of the sandbox.
+    /// Returns the first of `{prefix}0`, `{prefix}1`, … that no interface in the sandbox uses.
     ///
     /// # Errors
-    /// Code 8 if it is not a network namespace.
+    /// Code 8 if the sandbox's path is not a network namespace.
     pub fn free_ifname(&self, prefix: &str) -> Result<String, Error> {
         let mut number = 0;
         while self.has_interface(&format!("{prefix}{number}"))? {
@@ -74,10 +74,10 @@ impl Sandbox {
         Ok(format!("{prefix}{number}"))
     }
 
-    /// Opens the kernel's settings of the sandbox.
+    /// Opens the sandbox's network namespace for reading and changing its links, addresses and routes.
     ///
     /// # Errors
-    /// Code 8 if it is not a network namespace.
+    /// Code 8 if the sandbox's path is not a network namespace.
     pub fn open(&self) -> Result<Linux, Error> {
         // The plugin `host` needs the host's network namespace. Other plugins refuse it.
         let sandbox = linux::Sandbox::open_allowing_host(&self.path).map_err(|error| self.open_error(&error))?;
@@ -130,7 +130,7 @@ pub fn lock(path: &str) -> Result<Option<File>, Error> {
     lock_sandbox(&namespace).map(Some).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
 }
 
-/// The name of the network namespace at `path`, if it is in `/run/netns`. Otherwise the path.
+/// Returns the name of a network namespace in `/run/netns`. Any other path is returned unchanged.
 pub fn short_name(path: &str) -> &str {
     match without_var(path).strip_prefix(named_netns::DIRECTORY).and_then(|rest| rest.strip_prefix('/')) {
         Some(name) if named_netns::is_valid_name(name) => name,
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(absolute_path(Path::new("/"), "../../x"), "/x");
     }
 
-    /// `printf %s /var/run/netns/testing | sha512sum | cut -c1-20`
+    /// The expected id is from `printf %s /var/run/netns/testing | sha512sum | cut -c1-20`.
     #[test]
     fn the_container_id_matches_cnitool() {
         let sandbox = Sandbox::from_argument("/var/run/netns/testing").unwrap();

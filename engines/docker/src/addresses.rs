@@ -1,8 +1,9 @@
-//! The calls of the IPAM driver. A host assigns addresses of its host subnet, like `vxlan-overlay`.
+//! Handles Docker's calls to the IPAM driver. Each host assigns addresses from its own host subnet, like
+//! `vxlan-overlay`.
 //!
-//! Docker asks for an address before the container has a network namespace. Until `Join`, the address is reserved for a
-//! placeholder, and also between `DeleteEndpoint` and `ReleaseAddress`. In between, it belongs to the container, as
-//! with every CNI plugin.
+//! Docker requests an address before the container has a network namespace. So the address is first reserved in
+//! `host-local` under a placeholder container id. `Join` transfers it to the container, and `DeleteEndpoint` transfers
+//! it back to a placeholder until Docker calls `ReleaseAddress`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -26,15 +27,15 @@ use crate::clean_up::{disconnect, find_saved, is_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{command, complete, with_subnet};
 
-/// A subnet for the error if the user has chosen none.
+/// The IPv6 subnet that an error message suggests if the user has given none.
 const IPV6_EXAMPLE: &str = "fd00:94::/64";
 
-/// `RequestPool`: accepts the subnet of a new network. `CreateNetwork` checks it.
+/// `RequestPool`: accepts the subnet of a new network. The subnet is validated later, in `CreateNetwork`.
 ///
 /// # Errors
-/// Without a subnet. The error has the complete command.
+/// If the user has given no subnet. The error shows a complete `docker network create` command.
 pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<Value, Error> {
-    // With `0.0.0.0/24`, Docker asks for any subnet of this size. Each host could get another one.
+    // `0.0.0.0/24` asks for any subnet of that size. Refuse it, because each host could get a different subnet.
     let Some(subnet) = request.pool.filter(|subnet| !subnet.network().is_unspecified()) else {
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
         let examples: Vec<IpNet> = if request.v6 { IPV6_EXAMPLE.parse().into_iter().collect() } else { Vec::new() };
@@ -56,7 +57,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             return Err(Error::config(format!("gateway {requested}: an overlay has no common gateway"))
                 .with_details("leave out --gateway: each host is the gateway of its containers"));
         }
-        // Docker before version 28 always asks. It does not use the address.
+        // Docker before version 28 always requests a gateway address, but does not use it.
         let gateway = first_address(subnet).unwrap_or(subnet.network());
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
@@ -71,7 +72,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
                 command(runtime, &[subnet], &NetworkSettings::default())
             )));
         };
-        // Docker asks before it creates the network.
+        // A request for a specific address before the network exists comes from `--aux-address`.
         return Err(Error::config(format!("--aux-address {requested} is not supported"))
             .with_details("leave it out, or use an --ip-range without this address"));
     };
@@ -81,8 +82,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         disconnect_earlier_holder(runtime, &network, address)?;
     }
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // The call that would have released it may be lost. If two containers start with the address, `Join` refuses the
-    // second one.
+    // A placeholder may still hold the address if a `ReleaseAddress` call was lost. Releasing it is safe: if two
+    // containers start with the same address, `Join` refuses the second.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
@@ -99,14 +100,15 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({"Address": with_prefix(address, subnet)}))
 }
 
-/// Disconnects the endpoint that has a requested address, if its container has ended while the driver did not answer.
+/// Frees a requested address that a stale endpoint still holds, because its container stopped while the driver was
+/// unreachable.
 ///
 /// # Errors
 /// If another container of Docker has the address.
 fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
     let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
-    // Ask only if necessary: while Docker starts, it does not answer.
+    // Query Docker's API only if the namespace may still exist, because the API does not respond while Docker starts.
     if Locator::default().netns_state(&holder) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&holder.container_id) {
@@ -117,12 +119,10 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
     disconnect(runtime, network, &holder)
 }
 
-/// `ReleaseAddress`: releases an address, which no container has any more.
-///
-/// # Errors
-/// If the reservation cannot be deleted.
+/// `ReleaseAddress`: deletes the placeholder's reservation of an address.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // Before the first container, Docker releases only the gateway.
+    // A network without a saved name has never had a container, so Docker is only releasing the unreserved gateway
+    // address.
     if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
@@ -133,11 +133,8 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address for the container that gets it. The caller has the network's lock, so that no other container
-/// can take it.
-///
-/// # Errors
-/// If the reservation cannot be deleted.
+/// Releases an address if a placeholder holds it. The caller must hold the network's lock, so that no other container
+/// takes the address before the intended one.
 pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     match host_local::find_container(&network.name, address)? {
         Some(holder) if holder.starts_with(PLACEHOLDER) => {
@@ -147,20 +144,20 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     }
 }
 
-/// Reserves an address again, until Docker releases it. The caller has the network's lock.
+/// Reserves an address for a placeholder until Docker calls `ReleaseAddress`. The caller must hold the network's lock.
 ///
 /// # Errors
 /// If another container has the address.
 pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let Some(subnet) = network.ip_subnets().into_iter().find(|subnet| subnet.contains(&address)) else { return Ok(()) };
-    // host-local refuses the address of the gateway, which is the first one by default.
+    // host-local refuses to reserve the gateway's address, so declare some other address as the gateway.
     let gateway = subnet.hosts().rfind(|other| *other != address);
     let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
     let request = reservation(runtime, network, Some(address))?;
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }
 
-/// The request of a new placeholder.
+/// Builds an ADD request for `host-local` with a new, random placeholder as the container id.
 fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpAddr>) -> Result<Request, Error> {
     let mut conf = network.main_plugin().request(network);
     if let Some(address) = requested {

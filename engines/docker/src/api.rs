@@ -1,4 +1,4 @@
-//! Asks Docker about its networks and containers. Its calls of the driver do not have their names.
+//! Queries Docker's API for networks and containers, because Docker's calls to the driver do not include their names.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,9 +13,10 @@ use crate::http;
 use crate::messages::parse;
 
 const SOCKET: &str = "/run/docker.sock";
-/// How long a call of Docker may wait for an answer. Docker answers within milliseconds, or not at all while it starts.
+/// The API timeout while Docker or a user waits for cnm. Docker responds within milliseconds, except while it starts.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait after a call was answered. While Docker starts, it answers when all containers have started.
+/// The API timeout after the driver has answered Docker's call. A starting Docker responds only after it has started
+/// all containers.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A network, as Docker describes it.
@@ -49,7 +50,7 @@ pub(crate) struct EndpointInfo {
     pub(crate) id: String,
     /// The name of the container. Only in the description of a network.
     pub(crate) name: String,
-    /// Since Docker 25.
+    /// The container's DNS names in this network. Docker reports them since version 25.
     #[serde(rename = "DNSNames")]
     pub(crate) dns_names: Vec<String>,
     pub(crate) aliases: Vec<String>,
@@ -61,7 +62,7 @@ pub(crate) struct EndpointInfo {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct RequestedAddresses {
-    /// `--link-local-ip`. Docker does not pass them to a driver.
+    /// The addresses of `--link-local-ip`. Docker does not pass them to a driver.
     #[serde(rename = "LinkLocalIPs")]
     pub(crate) link_local: Vec<IpAddr>,
 }
@@ -86,7 +87,7 @@ pub(crate) struct State {
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ContainerNetworks {
     pub(crate) networks: BTreeMap<String, EndpointInfo>,
-    /// By port and protocol in the container, like `80/tcp`.
+    /// The published ports, keyed by container port and protocol, like `80/tcp`.
     pub(crate) ports: BTreeMap<String, Vec<PortBinding>>,
 }
 
@@ -98,13 +99,13 @@ pub(crate) struct PortBinding {
 }
 
 impl NetworkInfo {
-    /// The name of an endpoint's container. `None` if Docker does not have the endpoint.
+    /// Returns the name of an endpoint's container, or `None` if Docker does not know the endpoint.
     pub(crate) fn container_name(&self, id: &str) -> Option<&str> {
         self.containers.values().find(|endpoint| endpoint.id == id).map(|endpoint| endpoint.name.as_str())
     }
 }
 
-/// The network with this id. `None` if Docker does not have it.
+/// Inspects the network with this id. Returns `None` if Docker does not know the network.
 ///
 /// # Errors
 /// If Docker does not answer in time.
@@ -112,7 +113,7 @@ pub(crate) fn network(id: &str, timeout: Duration) -> Result<Option<NetworkInfo>
     get(&format!("/networks/{id}"), timeout)
 }
 
-/// The container with this name. If it is being started, Docker answers afterwards. `None` if it was removed.
+/// Inspects the container with this name, or returns `None` if it was removed. Blocks while the container is starting.
 ///
 /// # Errors
 /// If Docker does not answer in time.

@@ -1,8 +1,9 @@
 //! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after
 //! `Join`, and then takes an interface from the host.
 //!
-//! The plugins connect a temporary namespace. Then the interface is moved to the host, and Docker moves it to the
-//! container, where it restores name and addresses. `container::describe` restores the rest.
+//! The plugins connect a temporary namespace instead. The driver then moves the interface to the host, and Docker moves
+//! it into the container and sets its name and addresses. `container::describe` restores the other settings that the
+//! moves have reset.
 
 use std::io;
 use std::path::Path;
@@ -19,13 +20,13 @@ use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 
-/// The number that Docker appends to the prefix of an interface's name, because no other interface has the prefix.
+/// The index that Docker appends to an interface prefix. It is always 0, because each endpoint gets a unique prefix.
 const NUMBER: char = '0';
-/// How often to look whether an endpoint that waits for its namespace still exists.
+/// How often to check, while waiting for a container's namespace, that Docker has not deleted the endpoint.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The first name that no other endpoint has in the same namespace. Docker chooses the number at the end, so the
-/// prefixes must differ.
+/// Returns the first of `cnm0`, `cnm10`, `cnm20`, … that no attachment in the namespace uses. Docker appends the final
+/// 0 itself, so the names must differ in their prefixes.
 pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
     let mut name = format!("cnm{NUMBER}");
     let mut index = 0;
@@ -36,10 +37,11 @@ pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
     name
 }
 
-/// Connects a temporary namespace, and saves the attachment with the later one. Returns the answer to `Join`.
+/// Connects a temporary namespace, and saves the attachment with the path of the container's future namespace. Returns
+/// the response to `Join`.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub(crate) fn connect(
     runtime: &Runtime,
     connector: &Connector<'_>,
@@ -54,7 +56,7 @@ pub(crate) fn connect(
 
     let name = temporary_name(container_id);
     let temporary = Attachment { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..attachment.clone() };
-    // If the process is killed, the temporary namespace is found by this file.
+    // Save the attachment first, so that the clean-up finds the temporary namespace if this process is killed.
     runtime.cache.write(&temporary)?;
     named_netns::create(&name)
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot create {name}: {error}")))?;
@@ -71,11 +73,8 @@ pub(crate) fn connect(
 /// Waits until Docker has created the namespace of a container that `Join` has connected, and opens the resolver's
 /// sockets there.
 ///
-/// `container::describe` would do that only when the container runs, and its first queries would fail. Now Docker has
-/// still to configure the namespace, which takes much longer.
-///
-/// # Errors
-/// If the resolver fails.
+/// `container::describe` would open the sockets only after the container has started, so its first DNS queries would
+/// fail. This function is early enough, because Docker takes much longer to configure the new namespace.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();
@@ -90,20 +89,17 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
     Ok(())
 }
 
-/// The name of an endpoint's temporary namespace, and of its interface while it is on the host.
+/// Returns the name of an endpoint's temporary namespace. The interface has the same name while it is on the host.
 fn temporary_name(endpoint: &str) -> String {
     format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
 }
 
-/// Whether an attachment is still in its temporary namespace. If `Join` does not run, it was killed.
+/// Whether an attachment is still in its temporary namespace, which means that `Join` is running or was killed.
 pub(crate) fn is_unfinished(attachment: &Attachment) -> bool {
     Path::new(&attachment.netns) == named_netns::path(&temporary_name(&attachment.container_id))
 }
 
 /// Removes the temporary namespace of an endpoint, if it exists.
-///
-/// # Errors
-/// If it cannot be removed.
 pub(crate) fn remove_temporary(endpoint: &str) -> Result<(), Error> {
     let name = temporary_name(endpoint);
     match named_netns::remove(&name) {

@@ -1,4 +1,5 @@
-//! Removes what Docker has forgotten without a call: after a crash, or because the driver did not answer.
+//! Removes the endpoints that Docker has deleted without telling the driver, after a crash or while the driver was
+//! unreachable.
 
 use std::path::Path;
 
@@ -18,9 +19,8 @@ use networks::store::docker as saved;
 use crate::api::{self, NetworkInfo};
 use crate::before_27;
 
-/// Disconnects the containers of Docker's networks that do not exist any more, and releases their addresses. Docker
-/// must not be starting any. Errors are only printed: a network that cannot be cleaned must not prevent Docker from
-/// using the driver.
+/// Disconnects deleted containers from Docker's networks, and releases their addresses. Call this only while Docker is
+/// not starting containers. Errors are only logged, so that one damaged network does not disable the driver.
 pub(crate) fn clean_up(runtime: &Runtime) {
     if let Err(error) = clean_networks(runtime) {
         eprintln!("{error}");
@@ -31,7 +31,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     let networks = multi_engine::descriptions(runtime)?;
     let attachments = runtime.attachments()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
-        // The kernel deletes a network namespace a moment after the last process. `prune` keeps a container until then.
+        // Disconnect stopped containers explicitly: the kernel deletes a namespace with a delay, and until then `prune`
+        // would keep its container.
         let has_ended = |attachment: &&Attachment| {
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
@@ -48,18 +49,15 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Disconnects the endpoints of a network that are not in Docker's description. `attachments` must have been read
-/// before it.
-///
-/// # Errors
-/// If one cannot be disconnected.
+/// Disconnects the endpoints of a network that Docker's `info` does not list. Read `attachments` before `info`, or a
+/// container that starts in between would be disconnected.
 pub(crate) fn disconnect_forgotten(
     runtime: &Runtime,
     network: &NetworkConfig,
     attachments: &[Attachment],
     info: &NetworkInfo,
 ) -> Result<(), Error> {
-    // Docker also lists none if it cannot read its database.
+    // Do not trust an empty list: Docker also lists no containers if it cannot read its database.
     if info.containers.is_empty() {
         return Ok(());
     }
@@ -71,20 +69,17 @@ pub(crate) fn disconnect_forgotten(
         .try_for_each(|attachment| disconnect(runtime, network, attachment))
 }
 
-/// The saved attachment of an endpoint.
+/// Returns the saved attachment of the endpoint with this id.
 pub(crate) fn find_saved(runtime: &Runtime, endpoint: &str) -> Result<Option<Attachment>, Error> {
     Ok(runtime.attachments()?.into_iter().find(|attachment| attachment.container_id == endpoint))
 }
 
-/// Whether Docker has connected an attachment, and not `cnm connect`.
+/// Whether an attachment was created by Docker rather than by `cnm connect`.
 pub(crate) fn is_endpoint(network: &NetworkConfig, attachment: &Attachment) -> bool {
     saved::endpoint_path(&network.metadata.id, &attachment.container_id).exists()
 }
 
 /// Disconnects an endpoint for which Docker will not call the driver any more.
-///
-/// # Errors
-/// All errors of the plugins.
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment: &Attachment) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&attachment.netns)?);
     if let Some(current) = runtime.cache.read_again(attachment) {
@@ -94,7 +89,7 @@ pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment:
     saved::delete(&saved::endpoint_path(&network.metadata.id, &attachment.container_id))
 }
 
-/// Whether Docker says that it does not have one of its networks any more.
+/// Whether Docker's API confirms that the network does not exist. False if Docker does not respond.
 pub fn is_forgotten(network: &NetworkConfig) -> bool {
     matches!(api::network(&network.metadata.id, api::TIMEOUT), Ok(None))
 }

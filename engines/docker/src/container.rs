@@ -1,4 +1,5 @@
-//! What Docker reports of a container only after it has started: its id, names and published ports.
+//! Adds a container's id, names and published ports to its attachment. Docker reports them only after the container has
+//! started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,8 +26,8 @@ use crate::clean_up::{disconnect_forgotten, find_saved, is_endpoint};
 use crate::messages::EndpointRequest;
 use crate::{before_27, endpoint};
 
-/// Adds the description of a container that `Join` has connected, so that containers on other hosts find it by its
-/// names. With `ingress`, this also publishes its ports on all hosts.
+/// Fetches a container's names and ports from Docker after `Join`, and passes them to the plugins. Containers on other
+/// hosts can then resolve the names. With `ingress`, all hosts also publish the ports.
 ///
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
@@ -38,17 +39,17 @@ pub(crate) fn describe_joined(runtime: &Runtime, request: &EndpointRequest) -> R
     follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
-/// Which containers [`catch_up`] describes.
+/// Which containers [`catch_up`] updates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Containers {
-    /// Those that have just started.
+    /// Only containers whose names and ports have not been fetched from Docker yet.
     New,
-    /// All: Docker does not report the driver when it renames attachment.
+    /// All containers, because Docker does not notify the driver when a container is renamed.
     All,
 }
 
-/// Describes the containers of Docker's networks, for commands that compare them with their description. Errors are
-/// only printed: Docker may be stopped while its containers run.
+/// Updates the saved attachments with the names and ports from Docker's API, before a command checks or repairs them.
+/// Errors are only printed, because Docker may be stopped while its containers run.
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
@@ -60,7 +61,8 @@ pub fn catch_up(runtime: &Runtime, containers: Containers) {
     }
 }
 
-/// Describes the selected containers of a network, and disconnects those that Docker has forgotten.
+/// Updates the selected attachments of a network from Docker's API, and disconnects the endpoints that Docker has
+/// deleted.
 fn follow_docker(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -76,7 +78,7 @@ fn follow_docker(
     }
 
     let Some(info) = api::network(&network.metadata.id, timeout)? else { return Ok(()) };
-    // First, because a forgotten one may have the same ports.
+    // Disconnect stale endpoints first, because they may hold the ports that a new container publishes.
     let disconnected = disconnect_forgotten(runtime, network, &attachments, &info);
     selected.into_iter().try_for_each(|attachment| describe(runtime, attachment, &info, timeout)).and(disconnected)
 }
@@ -85,17 +87,17 @@ fn describe(runtime: &Runtime, listed: &Attachment, network: &NetworkInfo, timeo
     let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
     match apply_description(runtime, listed, &container) {
-        // The interface of a container that ends at once may be gone already.
+        // Ignore the error if the container has already exited, because its interface may be gone.
         Err(_) if !api::container(name, timeout)?.is_some_and(|container| container.state.running) => Ok(()),
         applied => applied,
     }
 }
 
-/// Gives the plugins what is new in Docker's description of a container.
+/// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
 fn apply_description(runtime: &Runtime, listed: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
-    // `DeleteEndpoint` waits for it, also if the container's network namespace is deleted already.
+    // The network's lock makes `DeleteEndpoint` wait even if the namespace is already deleted and cannot be locked.
     let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
-    // It may have been disconnected meanwhile.
+    // The container may have been disconnected while this process waited for the locks.
     let Some(before) = runtime.cache.read_again(listed) else { return Ok(()) };
     let mut attachment = before.clone();
     add_description(&mut attachment, container);
@@ -106,11 +108,13 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Afterwards, so that `cnm check` waits for the plugins, and does this again if the process is killed.
+    // Save the attachment last. Until then it counts as new, so `cnm check` waits for this update, or repeats it if
+    // this process is killed.
     runtime.cache.write(&attachment).and(repaired)
 }
 
-/// Adds the addresses of `--link-local-ip`. Docker does it only for an interface that it has moved into the container.
+/// Adds the addresses of `--link-local-ip`. Docker adds them only to interfaces that it moves into the container
+/// itself.
 fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
     let endpoints = container.network_settings.networks.values().filter(|one| one.id == attachment.container_id);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
@@ -128,7 +132,8 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// Adds the id, names and ports to the settings for the plugins. `container` is the answer of Docker's API.
+/// Copies a container's id, names and ports from Docker's API response into the attachment's `CNI_ARGS` and
+/// capabilities.
 pub(crate) fn add_description(attachment: &mut Attachment, container: &ContainerInfo) {
     let name = container.name.trim_start_matches('/');
     attachment.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
@@ -148,7 +153,8 @@ pub(crate) fn add_description(attachment: &mut Attachment, container: &Container
     capabilities.insert(DOCKERS_PORTS.into(), local.into());
 }
 
-/// Whether all hosts can publish a port. A UDP server would answer by Docker's interface, which has the default route.
+/// Whether a port can be an ingress port: it must be TCP, and not bound to one host address. A UDP server's replies
+/// would take the default route through Docker's interface instead of the overlay.
 fn works_on_all_hosts(mapping: &Value) -> bool {
     mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
 }

@@ -22,7 +22,7 @@ use crate::before_27;
 use crate::clean_up::find_saved;
 use crate::messages::{DRIVER, EndpointRequest, Interface};
 
-/// The prefix of interface names. Docker counts the names `eth0`, `eth1`, … itself.
+/// The prefix of the driver's interface names. It is not `eth`, because Docker assigns `eth0`, `eth1`, … itself.
 const IFNAME_PREFIX: &str = "cnm";
 
 /// The addresses and options from Docker's `CreateEndpoint` call. Saved to a file, because `Join` does not
@@ -36,9 +36,6 @@ struct SavedEndpoint {
 }
 
 /// `CreateEndpoint`: saves the addresses of a container that will be connected.
-///
-/// # Errors
-/// If the file cannot be written.
 pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     let Interface { address, address_ipv6, mac_address } = &request.interface;
     let addresses: Vec<IpAddr> = address.iter().chain(address_ipv6).map(|address| address.addr()).collect();
@@ -52,15 +49,15 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
     };
     saved::write(&file(request), &json!(endpoint))?;
 
-    // Docker refuses an answer with what it has chosen itself.
+    // Return the MAC address only if the driver chose it: Docker rejects a response that repeats Docker's own value.
     Ok(derived_mac.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
 }
 
-/// `Join`: connects a container. Docker adds its own interface with the default route, because the answer has no
-/// gateway.
+/// `Join`: connects a container. The response names no gateway, so Docker adds a second interface with the default
+/// route.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let network = network(runtime, request)?;
     let netns = &request.sandbox_key;
@@ -73,7 +70,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         None => network,
     };
 
-    // Between the release of the placeholder and ADD, no other container may get the address.
+    // Lock exclusively, so that no other container takes the address between the placeholder's release and ADD.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {
@@ -113,10 +110,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 
 /// `DeleteEndpoint`: disconnects a container. Succeeds if it is not connected.
 ///
-/// Not at `Leave`, which Docker calls before it removes the interface from the container.
-///
-/// # Errors
-/// All errors of the plugins.
+/// `Leave` would be too early for this, because Docker calls it before it removes the interface from the container.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
     // The network's file may be damaged. The saved attachment has all that DEL needs.
@@ -133,13 +127,13 @@ pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Val
     saved::delete(&file(request)).map(|()| json!({}))
 }
 
-/// The file of a request's endpoint.
+/// Returns the path of the file in which a request's endpoint is saved.
 fn file(request: &EndpointRequest) -> PathBuf {
     saved::endpoint_path(&request.network_id, &request.id)
 }
 
-/// Reserves the addresses of a disconnected container until Docker releases them. Otherwise Docker would release them
-/// when another container has them already.
+/// Reserves a disconnected container's addresses until Docker calls `ReleaseAddress`. Otherwise that call could release
+/// an address that has meanwhile been given to another container.
 fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
     for address in addresses {
         if let Err(error) = reserve_placeholder(runtime, network, address) {
@@ -148,7 +142,8 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
     }
 }
 
-/// The network of a request, whose name is known since the container got its address.
+/// Returns the CNI configuration of a request's network. The earlier `RequestAddress` call has saved the network's
+/// name.
 pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

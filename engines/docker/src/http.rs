@@ -1,4 +1,4 @@
-//! The HTTP of Docker's calls and answers. Each connection has one of each.
+//! Minimal HTTP for Docker's driver calls and for Docker's API. Each connection carries one request and one response.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Docker sends a call at once.
+/// The timeout for reading a request. Docker sends the request as soon as it has connected.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest head or body, in bytes.
+/// The size limit for the headers of a message, and for the body of a request.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// Reads a call: its name, like `NetworkDriver.Join`, and the JSON document.
-///
-/// # Errors
-/// If it is not complete or not valid.
 pub(crate) fn read_request(connection: &UnixStream) -> io::Result<(String, Value)> {
     connection.set_read_timeout(Some(TIMEOUT))?;
     parse_request(&mut BufReader::new(connection))
@@ -30,10 +27,7 @@ pub(crate) fn parse_request(reader: &mut impl BufRead) -> io::Result<(String, Va
     Ok((call, request))
 }
 
-/// Answers the call. Errors are in the document, too.
-///
-/// # Errors
-/// If Docker does not read it.
+/// Writes the response to a driver call. The status is always 200, because errors are reported in the JSON body.
 pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::Result<()> {
     let body = format!("{answer}\n");
     // Without `Connection: close`, Docker would send its next call on this connection.
@@ -42,14 +36,14 @@ pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::R
     connection.shutdown(std::net::Shutdown::Write)
 }
 
-/// Asks for the document at `path`. `None` if there is none.
+/// Sends a GET request for `path` to a Unix socket. Returns the JSON body, or `None` for status 404.
 ///
 /// # Errors
 /// If the server does not answer within the timeout, or with an error.
 pub(crate) fn get(socket: &str, path: &str, timeout: Duration) -> io::Result<Option<Value>> {
     let mut connection = UnixStream::connect(socket)?;
     connection.set_read_timeout(Some(timeout))?;
-    // With HTTP 1.0, the answer ends with the connection.
+    // Use HTTP 1.0, so that the body is not chunked and ends when the server closes the connection.
     connection.write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes())?;
     parse_answer(&mut BufReader::new(connection))
 }
@@ -63,7 +57,7 @@ pub(crate) fn parse_answer(reader: &mut impl BufRead) -> io::Result<Option<Value
     }
 }
 
-/// Reads the lines before the body. Returns the first one, and the length of the body.
+/// Reads the start line and the headers. Returns the start line and the `Content-Length`.
 fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
     let mut lines = reader.take(MAX_MESSAGE_BYTES).lines();
     let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;

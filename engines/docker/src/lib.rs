@@ -37,7 +37,7 @@ use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
 
-/// Answers the call on stdin.
+/// Serves one call from Docker. stdin is the connected socket.
 #[must_use]
 pub fn run() -> ExitCode {
     match serve() {
@@ -58,7 +58,7 @@ fn serve() -> Result<(), Error> {
             .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
     }
 
-    // Ctrl-C and systemd end only the running plugin. The driver then undoes what was done.
+    // Block signals, so that Ctrl-C or systemd ends only the running plugin, and the driver can still roll back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
     let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
@@ -67,7 +67,7 @@ fn serve() -> Result<(), Error> {
     }
 
     let is_done = answer.is_ok();
-    // Docker reads the first key of network drivers, and the second one of IPAM drivers.
+    // Docker reads `Err` from network drivers, and `Error` from IPAM drivers.
     let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
     http::write_answer(&connection, &answer).map_err(failed)?;
     if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
@@ -86,10 +86,11 @@ fn add_cluster_advice(call: &str, error: Error) -> Error {
     error
 }
 
-/// Does what Docker must not wait for. Its API describes a container or a network only after the call was answered.
+/// Does the work that follows the response to a call. Docker's API lists a new container or network only after the
+/// driver has responded.
 fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
-        // After a boot, networks without containers have no links.
+        // After a boot, recreate the links of ingress networks, which publish ports even without local containers.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
         "NetworkDriver.CreateNetwork" => network::join_ingress(runtime, &parse(request)?),
         "NetworkDriver.Join" => container::describe_joined(runtime, &parse(request)?),
@@ -106,13 +107,13 @@ fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error
             Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))
         }
         "NetworkDriver.GetCapabilities" => Ok(json!({"Scope": "local", "GwAllocChecker": true})),
-        // Docker reserves no address for a gateway. Each host has its own.
+        // Tell Docker not to reserve a gateway address, because each host has its own gateway.
         "NetworkDriver.GwAllocCheck" => Ok(json!({"SkipIPv4": true, "SkipIPv6": true})),
         "IpamDriver.GetCapabilities" => Ok(json!({})),
         "IpamDriver.GetDefaultAddressSpaces" => {
             Ok(json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}))
         }
-        // Docker repeats a call without its arguments if the process that had to answer it was killed.
+        // If the driver's process is killed during a call, Docker retries the call with an empty body.
         _ if request.is_null() => {
             Err(Error::new(Code::TryAgain, format!("{DRIVER} was interrupted")).with_details("try again"))
         }
@@ -124,7 +125,7 @@ fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error
         "IpamDriver.RequestPool" => addresses::request_pool(runtime, &parse(request)?),
         "IpamDriver.RequestAddress" => addresses::request(runtime, &parse(request)?),
         "IpamDriver.ReleaseAddress" => addresses::release(runtime, &parse(request)?),
-        // There is nothing to do for the others.
+        // All other calls, such as `Leave`, need no action.
         _ => Ok(json!({})),
     }
 }

@@ -1,4 +1,4 @@
-//! The JSON documents of Docker's calls. Docker leaves out or sends `null` for what is empty.
+//! The JSON bodies of Docker's calls. Docker omits empty fields, or sends them as `null`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,10 +12,7 @@ use serde_json::Value;
 /// The name of the driver, and of its binary.
 pub const DRIVER: &str = "cnm-overlay";
 
-/// Parses a document of Docker.
-///
-/// # Errors
-/// If a field has another type.
+/// Parses JSON from Docker, and treats empty fields as missing.
 pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
     T::deserialize(without_empty_fields(document))
         .map_err(|error| Error::new(Code::Decoding, format!("Docker has sent unexpected JSON: {error}")))
@@ -35,13 +32,13 @@ fn without_empty_fields(document: &Value) -> Value {
     }
 }
 
-/// Parses an id, which becomes a part of file names.
+/// Parses and validates a network or endpoint id, because the id becomes part of file names.
 fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let id = String::deserialize(deserializer)?;
     cni::validate_container_id(&id).map(|()| id).map_err(serde::de::Error::custom)
 }
 
-/// `RequestPool`.
+/// The body of `RequestPool`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct PoolRequest {
@@ -49,7 +46,7 @@ pub(crate) struct PoolRequest {
     pub(crate) v6: bool,
 }
 
-/// `RequestAddress` and `ReleaseAddress`.
+/// The body of `RequestAddress` and `ReleaseAddress`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AddressRequest {
@@ -60,7 +57,7 @@ pub(crate) struct AddressRequest {
     pub(crate) options: BTreeMap<String, Value>,
 }
 
-/// `CreateNetwork` and `DeleteNetwork`.
+/// The body of `CreateNetwork` and `DeleteNetwork`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct NetworkRequest {
     #[serde(rename = "NetworkID", deserialize_with = "id")]
@@ -77,7 +74,7 @@ pub(crate) struct NetworkRequest {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct PoolData {
-    /// [`DRIVER`] if the subnet is one of the IPAM driver of cnm.
+    /// Equals [`DRIVER`] if cnm's IPAM driver manages the subnet.
     pub(crate) address_space: String,
     pub(crate) pool: Option<IpNet>,
 }
@@ -92,7 +89,7 @@ pub(crate) struct NetworkSettings {
     pub(crate) internal: bool,
 }
 
-/// `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+/// The body of `CreateEndpoint`, `Join` and `DeleteEndpoint`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct EndpointRequest {
@@ -100,7 +97,7 @@ pub(crate) struct EndpointRequest {
     pub(crate) network_id: String,
     #[serde(rename = "EndpointID", deserialize_with = "id")]
     pub(crate) id: String,
-    /// Only in `CreateEndpoint`.
+    /// The interface's addresses. Only `CreateEndpoint` sends them.
     #[serde(default)]
     pub(crate) interface: Interface,
     #[serde(default)]

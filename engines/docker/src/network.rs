@@ -1,4 +1,4 @@
-//! `CreateNetwork` and `DeleteNetwork`, and the network's name, which Docker reports only by its API.
+//! Handles `CreateNetwork` and `DeleteNetwork`, and fetches a network's name, which only Docker's API reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -54,9 +54,9 @@ const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
         "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
     ),
 ];
-/// After this time, Docker has saved a new network.
+/// The longest time that Docker may need after `CreateNetwork` until its API lists the network.
 const CREATION_TIME: Duration = Duration::from_secs(60);
-/// The pause between two questions whether Docker has saved a new network.
+/// How often to poll Docker's API for a new network.
 const CREATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `CreateNetwork`: checks a new network and saves its description.
@@ -80,7 +80,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         .with_details("use one larger subnet"));
     }
 
-    // Another network must not get the same subnet.
+    // Lock, so that no network that is created concurrently gets the same subnet.
     let _lock = runtime.lock_configurations()?;
     forget_deleted_networks(runtime);
     let networks = store::networks(runtime)?;
@@ -102,19 +102,20 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
     };
     let subnets = new.to_new_network().subnets;
-    // `complete` checks that it has the name of that overlay, too.
+    // If cnm or podman has an overlay with the same subnets, Docker's network joins it. Docker has not reported the
+    // name yet, so `complete` checks later that the names match.
     let mut docker_subnets = saved::read_all().into_iter().flat_map(|(_, other)| other).flat_map(|other| other.subnets);
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && docker_subnets.all(|subnet| !new.subnets.contains(&subnet))
     {
-        // Now, because the other program may remove the network before Docker's first container.
+        // Copy the options now, because cnm or podman may remove its network before Docker starts a container.
         let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
         multi_engine::inherit_options(&mut joined, Origin::Docker, &networks)?;
         check_inherited_options(&new, &joined)?;
         new.options = joined.options;
     } else {
         complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks).map_err(|error| {
-            // With Docker, a subnet is required.
+            // Replace the usual advice to omit `--subnet`, because Docker's driver requires a subnet.
             if error.cause == Cause::SubnetInUse {
                 error.error.with_details("choose another --subnet")
             } else {
@@ -127,7 +128,8 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     new.write().map(|()| json!({}))
 }
 
-/// Fails if Docker's own gateway and resolver would let containers out of a network that it joins.
+/// Fails if the `joined` overlay restricts outbound traffic by an option that the user has not `stated` to Docker.
+/// Docker's own gateway and resolver would silently bypass the restriction.
 fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
     let name = &joined.name;
     if stated.internal {
@@ -152,14 +154,15 @@ fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Resul
     Ok(())
 }
 
-/// The overlay of `cnm` or podman that has exactly these subnets.
+/// Finds the overlay with exactly these subnets that `cnm` or podman has created.
 fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Option<&'a NetworkConfig> {
     let subnets = BTreeSet::from_iter(subnets.iter().copied());
     let mut overlays = networks.iter().filter(|network| multi_engine::is_joinable(network, Origin::Docker));
     overlays.find(|network| BTreeSet::from_iter(network.ip_subnets()) == subnets)
 }
 
-/// Refuses the options for what Docker does itself, by its own interface in the container.
+/// Refuses options that cannot work with Docker, which handles published ports, outbound traffic and interface names
+/// itself.
 fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
     for (names, instead) in OPTIONS_OF_DOCKER {
         if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
@@ -169,29 +172,26 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes this host publish the ports of a new network with `ingress`, before it has a container. Call it when
-/// `CreateNetwork` is answered.
+/// Makes this host publish the ingress ports of a new network even before it has a local container. Call this after
+/// responding to `CreateNetwork`.
 ///
 /// # Errors
-/// If Docker does not report the name, or the network cannot be created on this host. Then the first container tries it
-/// again.
+/// If Docker does not report the network's name, or the links cannot be created. The first container's start then
+/// retries.
 pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
     let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
     if !ingress::has_ingress(&network.to_cni(&runtime.config_dir)?) {
         return Ok(());
     }
-    // Docker does not call the driver again when it has created the network.
+    // Poll, because Docker does not notify the driver when it has finished creating the network.
     try_wait_until(CREATION_TIME, CREATION_INTERVAL, || {
         Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
     })?;
     ingress::join(runtime, &complete(runtime, network)?)
 }
 
-/// `DeleteNetwork`: removes a network, which has no containers of Docker any more. Unless another program has the
-/// network, too, other sandboxes are disconnected, because Docker forgets the network also after an error.
-///
-/// # Errors
-/// If something cannot be removed.
+/// `DeleteNetwork`: removes a network. Sandboxes that `cnm connect` added are disconnected, because Docker deletes the
+/// network even if the driver refuses. They stay connected if cnm or podman has the same network.
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = saved::path(&request.id);
     let _lock = runtime.lock_configurations()?;
@@ -210,7 +210,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     Ok(json!({}))
 }
 
-/// The configuration of a network whose file is damaged, if one of its containers has saved it.
+/// Recovers the configuration of a network whose file is damaged from one of its saved attachments.
 fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
     let attachments = runtime.attachments()?;
     let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
@@ -225,10 +225,7 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
     saved::delete(&network.file())
 }
 
-/// Removes a network that Docker does not have any more, with all that is left of its endpoints.
-///
-/// # Errors
-/// If something cannot be removed.
+/// Removes a network that Docker has deleted, and the stale state of its endpoints.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
@@ -239,7 +236,7 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
     remove_network(runtime, network, IfInUse::Refuse).map(drop)
 }
 
-/// Removes the networks that Docker has lost, for example with its directory.
+/// Removes the saved networks that Docker does not know, for example because its data directory was deleted.
 fn forget_deleted_networks(runtime: &Runtime) {
     let is_new = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
@@ -256,10 +253,10 @@ fn forget_deleted_networks(runtime: &Runtime) {
     }
 }
 
-/// The network of Docker that has a subnet. Networks of one host have different subnets.
+/// Finds the saved Docker network that has this subnet. Subnets are unique on a host.
 ///
 /// # Errors
-/// If there is none, but a file is damaged, which may be its file.
+/// If no network matches and a network file is damaged, because that file may describe the wanted network.
 pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
     let mut damaged = None;
     for (file, network) in saved::read_all() {
@@ -276,11 +273,11 @@ pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error>
         .with_details(format!("remove that network with `docker network rm {}`, and create it again", short_id(&id))))
 }
 
-/// The CNI configuration of a network. At the first time, adds the name, and what else only Docker's API has. The VXLAN
-/// network identifier follows from the name, so it is the same on all hosts.
+/// Returns a network's CNI configuration. The first call fetches the name, IP ranges and labels from Docker's API, and
+/// saves them. The default VNI is derived from the name, so it is the same on all hosts.
 ///
 /// # Errors
-/// If Docker does not report the name, or it is taken.
+/// If Docker does not report the name, or the network conflicts with an existing network.
 pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<NetworkConfig, Error> {
     if network.name.is_some() {
         return network.to_cni(&runtime.config_dir);
@@ -288,7 +285,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     let info = api::network(&network.id, api::TIMEOUT)?;
     let _lock = runtime.lock_configurations()?;
     if let Some(saved) = saved::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
-        // Another container was started at the same time.
+        // The concurrent start of another container has already saved the name.
         return saved.to_cni(&runtime.config_dir);
     }
 
@@ -330,8 +327,9 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     Ok(cni)
 }
 
-/// Completes the network that has this name in Docker, if it has had no container yet. Otherwise `cnm` would not find
-/// it, and let the user create a second one. Errors are ignored: Docker may be stopped.
+/// Saves the name of the Docker network called `name`, which the driver otherwise learns only from the first container.
+/// Without the name, `cnm` would not find the network, and would allow a duplicate. Ignores errors, because Docker may
+/// be stopped.
 pub fn learn_name(runtime: &Runtime, name: &str) {
     let unnamed =
         saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());
@@ -342,12 +340,13 @@ pub fn learn_name(runtime: &Runtime, name: &str) {
     }
 }
 
-/// Whether Docker's own IPAM driver has chosen a subnet.
+/// Whether a subnet is in Docker's default address pools, and so was probably not chosen by the user.
 fn is_in_dockers_pools(subnet: &IpNet) -> bool {
     DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))
 }
 
-/// The complete command that creates a network. Without `subnets`, it has a free one.
+/// Returns a complete `docker network create` command for error messages. Suggests a free IPv4 subnet if `subnets` has
+/// none.
 pub(crate) fn command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSettings) -> String {
     let free = if subnets.iter().any(|subnet| subnet.addr().is_ipv4()) { None } else { free_subnet(runtime) };
     let mut command = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER}");
@@ -364,7 +363,7 @@ pub(crate) fn command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSe
     command + " NAME"
 }
 
-/// A subnet that neither this host nor a network uses.
+/// Returns a /16 subnet that overlaps neither this host's subnets nor any network.
 fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
     let networks = store::read_networks(runtime).unwrap_or_default().networks;
     let mut used = subnets::of_networks(&networks, &runtime.config_dir);

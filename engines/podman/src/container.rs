@@ -25,7 +25,7 @@ const HOST_INTERFACE_NAME: &str = "host_interface_name";
 /// Connects a container, and returns its addresses for `podman inspect`.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
     check_driver(driver)?;
     let host_name = host_interface_name(request)?;
@@ -53,14 +53,14 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     });
     if connected.is_err() {
         drop(connector);
-        // Ignore a second error: the first one is more useful.
+        // Ignore an error of this clean-up: the original error is more useful.
         let _ = delete_unused_links(runtime, &attachment);
     }
     connected
 }
 
-/// Adds the host's search domains for a container on the host's LAN. It has them with podman's own drivers, but podman
-/// leaves them out if a driver returns any.
+/// Appends the host's DNS search domains for a container on the host's LAN. podman normally adds these domains itself,
+/// but not if the driver returns search domains of its own.
 fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
     if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
         return;
@@ -72,12 +72,14 @@ fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
     }
 }
 
-/// The error if podman has chosen the name of an interface that exists. `holder` is its attachment to another network.
+/// Returns the error for an interface name that the container already uses. `holder` is the attachment to another
+/// network that owns the interface.
 fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
     let advice = match holder {
-        // podman keeps the network of a failed `podman network connect` in its list.
+        // The advice starts with a disconnect, because podman still lists the network after a failed
+        // `podman network connect`.
         Some(Attachment { network, .. }) => format!(
             "podman does not know the interfaces of `cnm connect`; rename the interface, then try again: podman network \
              disconnect {} {container} && cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
@@ -89,7 +91,7 @@ fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
         .with_details(advice)
 }
 
-/// The option `host_interface_name` of a container on this network.
+/// Returns the value of the container's option `host_interface_name` for this network.
 ///
 /// # Errors
 /// If podman passes another option, which the driver does not know.
@@ -106,8 +108,8 @@ fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
     Ok(host_name)
 }
 
-/// Gives the host's end of the container's interface another name. Its first name is the one by which plugins find it
-/// again.
+/// Adds `name` as an altname to the host's end of the veth pair. The primary name must stay, because the plugins find
+/// the link by that name.
 fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, .. } = attachment;
     let host_link = Owner::new(network, container_id, ifname).host_link();
@@ -123,7 +125,7 @@ fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) 
 /// Disconnects a container. Succeeds if it is not connected.
 ///
 /// # Errors
-/// All errors of the plugins. Then the call can be repeated.
+/// If a plugin fails. The call can then be repeated.
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     let requested = attachment(driver, netns, request)?;
     let lock = lock(netns)?;
@@ -132,16 +134,17 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     delete_unused_links(runtime, &requested)
 }
 
-/// Deletes the bridge of a network without containers. netavark does not report its drivers when a network is removed.
+/// Deletes a network's bridge and other host links after its last container has left, because netavark does not notify
+/// drivers when a network is removed.
 ///
-/// With `ingress`, it stays if `cnm repair` will notice the removal: the host goes on publishing the ports of other
-/// hosts.
+/// An ingress network keeps its links, so that this host still publishes other hosts' ports. This requires cnm's copy
+/// of the network's file, by which `cnm repair` later detects the removal.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {
         return Ok(());
     }
-    // No container must be connected to the bridge between the search for its ports and its deletion.
+    // Lock, so that no container is connected between the check that the bridge is unused and its deletion.
     let _lock = lock_network(network, LockMode::Exclusive)?;
     lifecycle::delete_unused_links(&mut Linux::open(None)?, network).map(drop)
 }
@@ -164,7 +167,7 @@ fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachme
     })
 }
 
-/// Addresses, ports and names of the container, as values for the plugins' capabilities.
+/// Returns the container's addresses, ports and aliases as values for the plugins' capabilities.
 fn capabilities(request: &Request) -> Object {
     let options = &request.network_options;
     let ports: Vec<Value> = request.port_mappings.iter().flatten().flat_map(|ports| ports.to_capability()).collect();

@@ -1,4 +1,4 @@
-//! `create`: checks a new network of podman, and adds what its user has not chosen.
+//! `create`: validates a new podman network, and fills in the settings that the user has left out.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;
@@ -18,11 +18,11 @@ use serde_json::Value;
 use crate::document::NetworkDocument;
 use crate::rootless::check_driver;
 
-/// The label of networks that docker compose creates. podman's interface for Docker always says that other drivers than
-/// its own have no DNS server.
+/// The label on networks that docker compose creates. Such networks always ask for container DNS, because podman's
+/// Docker-compatible API turns `dns_enabled` off for third-party drivers.
 const COMPOSE: &str = "com.docker.compose.network";
-/// A label with this prefix is an option of the driver. podman's interface for Docker does not pass options to other
-/// drivers.
+/// The prefix of labels that are treated as driver options. podman's Docker-compatible API passes labels to third-party
+/// drivers, but no options.
 const OPTION: &str = "cnm.";
 
 /// Checks a new network, and returns the description that podman saves.
@@ -60,7 +60,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
 }
 
-/// Checks a network that has all its options, and adds subnets and the rest to its description.
+/// Validates a network whose default options are set, and adds its subnets, flags and MTU to `document`.
 fn complete(
     runtime: &Runtime,
     driver: Driver,
@@ -98,7 +98,8 @@ fn complete(
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
-        // Rootless podman has another way out than this process, so the first container's `setup` chooses the value.
+        // MTU 0 defers the choice to the first container's `setup`, because rootless podman's namespace has a different
+        // uplink than this process.
         document.set_option("mtu", "0");
     }
 

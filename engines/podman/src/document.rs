@@ -37,7 +37,8 @@ impl NetworkDocument {
     /// Sets the subnets from which `host-local` assigns the addresses.
     pub(crate) fn set_subnets(&mut self, subnets: &[NewSubnet]) {
         self.0["subnets"] = subnets.iter().map(subnet_json).collect();
-        // With `dhcp`, podman does not choose addresses. It does not know which ones other hosts and runtimes use.
+        // Declare `dhcp`, so that podman does not assign addresses itself: it does not know which addresses other hosts
+        // and runtimes use.
         self.0["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
     }
 }

@@ -35,7 +35,7 @@ pub fn run(driver: Driver) -> ExitCode {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(error) => (Some(json!({"error": error.to_string()})), ExitCode::FAILURE),
     };
-    // Ignore errors: nobody reads the answer.
+    // Ignore a write error: it means that the caller has stopped reading.
     let _ = answer.map(|answer| writeln!(io::stdout(), "{answer}"));
     status
 }

@@ -26,7 +26,7 @@ pub(crate) struct Request {
     pub(crate) network_options: NetworkOptions,
 }
 
-/// Published ports: `range` consecutive ports.
+/// A block of `range` consecutive published ports.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(crate) struct PortMapping {
     #[serde(default)]
@@ -51,7 +51,7 @@ pub(crate) struct NetworkOptions {
 }
 
 impl PortMapping {
-    /// The entries for the capability `portMappings`, one for each port.
+    /// Returns one `portMappings` entry for each port in the range.
     pub(crate) fn to_capability(&self) -> Vec<Value> {
         let entry = |offset: u16| {
             let port = |first: u16| u32::from(first) + u32::from(offset);

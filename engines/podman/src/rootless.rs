@@ -1,13 +1,10 @@
-//! Rootless podman has its own network, mount and user namespace, in which it executes drivers.
+//! Refuses overlays for rootless podman, which runs drivers in its own network, mount and user namespaces.
 
 use cni::{Code, Error};
 use libcni::runtime::is_rootless_podman;
 use networks::new_network::Driver;
 
 /// Checks that a driver works with this podman: overlays need root privileges.
-///
-/// # Errors
-/// For overlays of rootless podman.
 pub(crate) fn check_driver(driver: Driver) -> Result<(), Error> {
     if driver != Driver::Overlay || !is_rootless_podman() {
         return Ok(());

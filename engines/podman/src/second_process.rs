@@ -1,8 +1,7 @@
-//! Executes `setup` in a second process, so that nothing is left if one of the two is killed.
+//! Runs `setup` in a child process, so that either process can clean up if the other is killed.
 //!
-//! podman does not call `teardown` after a `setup` that was killed. If the first process is killed, the second one
-//! cannot print its answer, and disconnects the container. If the second one or netavark is killed, the first one does
-//! that.
+//! podman does not call `teardown` after a killed `setup`. If the parent is killed, the child fails to write its
+//! response, and disconnects the container. If the child or netavark is killed, the parent disconnects the container.
 
 use std::io::{self, Write};
 
@@ -15,18 +14,18 @@ use system::process::{Call, own_path, run};
 use crate::container;
 use crate::messages::{Request, parse};
 
-/// The argument of the second process.
+/// The subcommand with which the driver starts its child process.
 pub(crate) const SETUP: &str = "setup-in-second-process";
 
-/// Starts the second process, and prints its answer.
+/// Runs `setup` in a child process, and prints the child's response.
 ///
 /// # Errors
-/// The error of the second process, or if it was killed.
+/// If the child fails or is killed.
 pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]) -> Result<(), Error> {
     let program = own_path().ok_or_else(|| Error::internal("the path of this program is unknown"))?;
     let call = Call { arguments: &[SETUP, netns], stdin: input, outlives_parent: true, ..Call::new(program) };
     let output = run(&call).map_err(|error| Error::io("start", program, error))?;
-    // Warnings, which podman shows. Ignore errors: there is no other place for them.
+    // Pass the child's warnings on to podman, which shows them. A write error cannot be reported anywhere.
     let _ = io::stderr().write_all(&output.stderr);
     let request = parse(input)?;
     if output.status.code().is_none() {
@@ -41,16 +40,16 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
     }
 }
 
-/// Connects a container and prints the answer. This is what the second process does.
+/// Connects a container and prints the response. Runs in the child process.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     let answer = container::setup(runtime, driver, netns, request)?;
     print(&answer, runtime, driver, netns, request)
 }
 
-/// Prints the answer. If nobody reads it, disconnects the container.
+/// Prints the response to `setup`. If that fails, the caller is gone, so the container is disconnected again.
 fn print(answer: &Value, runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     writeln!(io::stdout(), "{answer}").or_else(|_| container::teardown(runtime, driver, netns, request))
 }

@@ -12,11 +12,11 @@ use model::{Kernel, Link, LockMode, Netns};
 
 use crate::connect::gateway_order::GatewayOrder;
 
-/// The locks of a network and a sandbox. While it exists, no other process of cnm removes the network, or connects or
-/// disconnects the sandbox.
+/// Holds the locks of a network and a sandbox. While a `Connector` exists, no other cnm process removes the network, or
+/// connects or disconnects the sandbox.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// The saved attachments: all of the host, or at least those of the sandbox.
+    /// The saved attachments. They include at least all attachments of the sandbox.
     pub attachments: Vec<Attachment>,
     _locks: (File, Option<File>),
 }
@@ -31,18 +31,16 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
     }
 
-    /// Like [`Connector::lock`] with a shared lock, for an engine that has chosen the interface and the addresses. Its
-    /// time does not grow with the number of containers.
-    ///
-    /// # Errors
-    /// Those of [`Connector::lock`].
+    /// Like [`Connector::lock`] with a shared lock, for an engine that has chosen the interface and the addresses.
+    /// Usually reads only this container's attachments, so it does not get slower with more containers.
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
-        // Nearly all attachments of a sandbox have the container's id. `cnm connect` can choose another one.
+        // Read only the attachments with the container's id first. If they do not cover all interfaces, read all
+        // attachments, because `cnm connect` may have used another id.
         let mut attachments = Vec::new();
         if !interfaces.is_empty() {
             attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;
@@ -53,21 +51,18 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments, _locks: locks })
     }
 
-    /// Disconnects a stale attachment, whose interface is gone. The host may have crashed.
-    ///
-    /// # Errors
-    /// All errors of the plugins.
+    /// Disconnects a stale attachment whose interface is gone, for example after a crash of the host.
     pub fn remove_stale(&mut self, stale: &Attachment) -> Result<(), Error> {
         detach(self.runtime, stale)?;
         self.attachments.retain(|attachment| attachment != stale);
         Ok(())
     }
 
-    /// Calls ADD and saves its result, orders the sandbox's default routes, and returns what `finish` makes of the
-    /// result.
+    /// Calls ADD, saves the result, and orders the sandbox's default routes. Then calls `finish` with the result, and
+    /// returns its value.
     ///
     /// # Errors
-    /// Any failure, also of `finish`. Then everything that was done is undone.
+    /// If any step fails, including `finish`. The completed steps are then undone.
     pub fn connect<T>(
         &self,
         network: &NetworkConfig,

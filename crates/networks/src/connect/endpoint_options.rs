@@ -18,7 +18,7 @@ const MAC: &str = "com.docker.network.endpoint.macaddress";
 /// Docker's option with the sysctls of the interface.
 pub const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 
-/// Parses a MAC address that an interface can have.
+/// Parses a MAC address. Rejects addresses that cannot be assigned to an interface, such as multicast addresses.
 pub fn parse_mac(text: &str) -> Result<Mac, String> {
     match text.parse() {
         Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
@@ -38,7 +38,7 @@ pub(crate) struct DriverOptions {
 }
 
 impl DriverOptions {
-    /// Parses the options.
+    /// Parses the key-value pairs of `--driver-opt`.
     ///
     /// # Errors
     /// If an option is unknown or has an invalid value.
@@ -57,7 +57,8 @@ impl DriverOptions {
                         parsed.add_sysctl(sysctl, value);
                     }
                 }
-                // Without quotes, each sysctl after the first one looks like an option.
+                // The command line splits an unquoted list at its commas, so further sysctls arrive as separate
+                // options.
                 _ if name.starts_with("net.") && !parsed.sysctls.is_empty() => parsed.add_sysctl(name, value),
                 _ => {
                     let known = [IFNAME, MAC, SYSCTLS];
@@ -73,7 +74,7 @@ impl DriverOptions {
     }
 
     fn add_sysctl(&mut self, name: &str, value: &str) {
-        // Docker accepts both spellings.
+        // Docker accepts both `ifname` and `IFNAME` as the placeholder.
         self.sysctls.insert(name.replace(".ifname.", ".IFNAME."), json!(value));
     }
 
@@ -97,10 +98,7 @@ impl DriverOptions {
         }
     }
 
-    /// The network with these options and the priority of its gateway for this container.
-    ///
-    /// # Errors
-    /// If the configuration is invalid.
+    /// Returns the network's configuration with this container's sysctls and gateway priority added.
     pub(crate) fn apply(
         &self,
         runtime: &Runtime,
@@ -122,20 +120,17 @@ impl DriverOptions {
     }
 }
 
-/// The network with the value of [`SYSCTLS`] for one container.
-///
-/// # Errors
-/// If the value is invalid.
+/// Returns the network's configuration with one container's sysctls added. `value` is the value of [`SYSCTLS`].
 pub fn with_sysctls(runtime: &Runtime, network: NetworkConfig, value: &str) -> Result<NetworkConfig, Error> {
     DriverOptions::parse(&[(SYSCTLS.to_owned(), value.to_owned())])?.apply(runtime, network, None)
 }
 
-/// The value of `--gw-priority` in the saved configuration of an attachment. Without one, it is 0.
+/// Returns the `--gw-priority` in an attachment's saved configuration. The default is 0.
 pub(crate) fn gateway_priority(config: &[u8]) -> i64 {
     EndpointSettings::read(config).gateway_priority.unwrap_or_default()
 }
 
-/// The options of `cnm connect` that are in the saved configuration of an attachment, each after a space.
+/// Returns the `cnm connect` options that reproduce an attachment's saved configuration, each with a leading space.
 pub(crate) fn saved_options(config: &[u8]) -> String {
     let settings = EndpointSettings::read(config);
     let mut options = String::new();

@@ -1,7 +1,7 @@
-//! Which network is the gateway of a container that has several: the one with the highest `--gw-priority`.
+//! Orders the default routes of a container with several networks, so that the highest `--gw-priority` wins.
 //!
-//! Each network adds a default route, and the kernel takes the one with the lowest metric. A network is connected with
-//! a metric behind all others. So only metrics have to be raised, which CHECK accepts.
+//! Each network adds a default route, and the kernel uses the route with the lowest metric. A newly connected network
+//! gets the highest metric. Reordering only ever raises metrics, because CHECK accepts a raised metric.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,19 +16,19 @@ use libcni::sandbox::Sandbox;
 
 use crate::connect::endpoint_options::gateway_priority;
 
-/// The code of errors about a difference, as with CHECK of the plugins.
+/// The error code for default routes in the wrong order. The plugins' CHECK reports differences with the same code.
 const DIFFERENCE: Code = Code::Other(100);
 
 /// The interfaces of a sandbox that are connected to networks, with the priorities of their gateways.
 pub(crate) struct GatewayOrder<'a> {
     sandbox: Sandbox,
-    /// The one that the command is about is the first.
+    /// Each attachment with its gateway priority. The attachment that is being connected or checked comes first.
     attachments: Vec<(&'a Attachment, i64)>,
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// The order in the sandbox of `attachment`. `all` are the attachments of the host. `None` if no network has a
-    /// priority there.
+    /// Collects the gateway priorities in the sandbox of `attachment`, from `all` attachments of the host. Returns
+    /// `None` if every priority is the default 0.
     pub(crate) fn of(attachment: &'a Attachment, all: &'a [Attachment]) -> Option<Self> {
         let sandbox = Sandbox::at(&attachment.netns);
         let others = all.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
@@ -39,7 +39,7 @@ impl<'a> GatewayOrder<'a> {
         attachments.iter().any(|(_, priority)| *priority != 0).then_some(Self { sandbox, attachments })
     }
 
-    /// The attachments and their priorities, by the indices of their interfaces.
+    /// Returns the attachments and their priorities, keyed by interface index.
     fn by_link(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a Attachment, i64)>, Error> {
         let mut links = BTreeMap::new();
         for (attachment, priority) in &self.attachments {
@@ -50,11 +50,9 @@ impl<'a> GatewayOrder<'a> {
         Ok(links)
     }
 
-    /// Describes a default route of another network that is on the wrong side of the attachment's own one. Routes by
-    /// other interfaces, such as a VPN in the container, do not count.
-    ///
-    /// # Errors
-    /// If the kernel does not list the routes.
+    /// Describes the first pair of default routes whose metrics contradict their gateway priorities, if one route of
+    /// the pair belongs to the checked attachment. Ignores interfaces without an attachment, such as a VPN in the
+    /// container.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;
@@ -77,10 +75,7 @@ impl<'a> GatewayOrder<'a> {
         Ok(None)
     }
 
-    /// Orders the default routes by the priorities. Those with the same priority keep their order.
-    ///
-    /// # Errors
-    /// If the kernel refuses a change.
+    /// Orders the default routes by gateway priority. Routes with the same priority keep their order.
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;
@@ -93,7 +88,7 @@ impl<'a> GatewayOrder<'a> {
             for (route, metric) in
                 routes.iter().zip(raised_metrics(&routes)).filter(|(route, metric)| route.priority != *metric)
             {
-                // There is always a route, also in between.
+                // Add before deleting, so that the container is never without this default route.
                 changes.extend([
                     Change::AddRoute(Route { priority: metric, ..route.clone() }),
                     Change::DeleteRoute(route.clone()),
@@ -105,7 +100,7 @@ impl<'a> GatewayOrder<'a> {
     }
 }
 
-/// The default routes of the main table.
+/// Returns the sandbox's default routes of one address family in the main routing table.
 fn default_routes(kernel: &mut Linux, family: Family) -> Result<Vec<Route>, Error> {
     let mut routes = Vec::new();
     for default in kernel.default_routes(Netns::Sandbox)?.into_iter().filter(|route| route.family == family) {
@@ -117,7 +112,7 @@ fn default_routes(kernel: &mut Linux, family: Family) -> Result<Vec<Route>, Erro
     Ok(routes)
 }
 
-/// The metrics that give the routes this order. None is lower than before.
+/// Returns strictly increasing metrics for `routes`, without lowering any route's metric.
 fn raised_metrics(routes: &[Route]) -> Vec<u32> {
     let mut next = 0;
     let raise = |route: &Route| {

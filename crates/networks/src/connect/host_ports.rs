@@ -1,7 +1,6 @@
-//! Whether a program of the host or another container uses a port that `cnm connect` publishes.
+//! Checks that no process on the host and no other container uses a port that `cnm connect` is about to publish.
 //!
-//! Plugins do not look for such programs: podman and nerdctl hold the ports with sockets of their own before they call
-//! them.
+//! The plugins cannot make this check, because podman and nerdctl bind the ports themselves before they call a plugin.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -18,17 +17,16 @@ pub use crate::held_ports::{mapping_field, mappings};
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
 
-/// Fails if a program listens on one of the ports in `portMappings`, or if it is `held` by another container:
-/// `portmap` sees only those of its own backend. `default` is the address of ports without `hostIP`, if the network has
-/// one.
+/// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
-/// # Errors
-/// The port, and how to find the program.
+/// `held` lists the other containers' ports, because `portmap` sees only the ports in its own firewall backend.
+/// `default` is the network's address for mappings without `hostIP`.
 pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
-    // Containers do not need these sockets, except those that 1d1cf5d has connected.
+    // COMPAT(0.1.0-beta): the resolver listens on the gateway addresses only for containers that this release
+    // connected. Those sockets must not prevent publishing port 53.
     let resolver = dns::gateways()?;
     for mapping in mappings.as_array().into_iter().flatten() {
-        // The plugin explains invalid values.
+        // Skip invalid values here: `portmap` reports them.
         let text = |key: &str| mapping_field(mapping, key).as_str().unwrap_or_default().to_ascii_lowercase();
         let Some(port) = mapping_field(mapping, "hostPort").as_u64().and_then(|port| u16::try_from(port).ok()) else {
             continue;
@@ -76,8 +74,8 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
     Ok(())
 }
 
-/// The addresses at which a port without `hostIP` is published: those of the host, and 127.0.0.1. Other loopback
-/// addresses belong to programs of the host.
+/// Returns the addresses at which a port without `hostIP` is published: all host addresses except IPv6 link-local
+/// addresses and loopback addresses other than 127.0.0.1.
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];

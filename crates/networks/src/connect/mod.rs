@@ -46,11 +46,11 @@ pub struct ConnectOptions {
     pub ips: Vec<IpAddr>,
     /// The MAC address of the interface.
     pub mac: Option<Mac>,
-    /// More names of the container.
+    /// Additional DNS names of the container.
     pub aliases: Vec<String>,
-    /// The network with the highest one is the container's gateway.
+    /// `--gw-priority`: the network with the highest value provides the container's default gateway.
     pub gw_priority: Option<i32>,
-    /// `--driver-opt`.
+    /// The key-value pairs of `--driver-opt`.
     pub driver_options: Vec<(String, String)>,
     /// The ports to publish.
     pub publish: Vec<Publish>,
@@ -59,7 +59,7 @@ pub struct ConnectOptions {
 /// Connects a container. Returns the network, and the attachment with its result.
 ///
 /// # Errors
-/// Any failure. Then everything that was done is undone.
+/// If any step fails. The completed steps are then undone.
 pub fn connect(
     runtime: &Runtime,
     mut selector: Selector,
@@ -106,11 +106,11 @@ pub fn connect(
     Ok((network, attachment))
 }
 
-/// The first part of the names of interfaces, if the network has no other.
+/// The prefix of interface names, unless the network configures another prefix.
 const DEFAULT_PREFIX: &str = "eth";
 
-/// Chooses the name of the interface: that of `--ifname`, that by which the sandbox is already connected to the
-/// network, or the first of eth0, eth1, … that does not exist. The network can have another `prefix` than `eth`.
+/// Chooses the interface name. In order of preference: the value of `--ifname`, the interface that already connects the
+/// sandbox to this network, or the first unused name of `{prefix}0`, `{prefix}1`, …
 fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], prefix: &str) -> Result<String, Error> {
     let saved = target.find_attachments(attachments);
     match target.selector.ifname.as_ref().or(saved.first().map(|saved| &saved.ifname)) {
@@ -119,7 +119,7 @@ fn choose_ifname(target: &ResolvedSelector<'_>, attachments: &[Attachment], pref
     }
 }
 
-/// The address at which the network publishes ports for which the user names none.
+/// Returns the host address at which the network publishes a port if the user gives no address.
 fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
     network.portmaps().next()?.default_host_ip()
 }
@@ -143,13 +143,12 @@ fn check_none(
         .with_details(format!("disconnect it first with `cnm disconnect {other} {sandbox}`")))
 }
 
-/// Checks that the addresses on the command line are in a subnet of the network, and no container on this host has
-/// them.
+/// Checks that each requested address is in a subnet of the network, and is not used by a container on this host.
 fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attachment]) -> Result<(), Error> {
     let name = &network.name;
     let subnets = network.ip_subnets();
     for ip in ips {
-        // Another IPAM plugin than host-local may have its subnets elsewhere.
+        // IPAM plugins other than host-local may not list their subnets in the configuration.
         if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.contains(ip)) {
             let msg = format!("{ip} is not in a subnet of network {name} ({})", network.subnets().join(", "));
             return Err(Error::config(msg));
@@ -163,8 +162,8 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
     Ok(())
 }
 
-/// Adds the addresses and names of the command line to the settings for the plugins. `name` is the name of the
-/// container.
+/// Adds the requested IP addresses, MAC address, aliases and the container's `name` to the attachment, as capability
+/// values or as `CNI_ARGS`.
 fn add_settings(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -233,8 +232,8 @@ fn add_settings(
     Ok(())
 }
 
-/// Checks that an interface does not belong to the attachment `earlier`, or detaches it if its interface no longer
-/// exists, for example after a reboot.
+/// Handles an `earlier` attachment with the same interface name: fails if its interface is still connected, and
+/// otherwise disconnects it if it belongs to the same network. Such stale attachments remain after a reboot.
 ///
 /// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed
 /// ADD is undone.
@@ -248,7 +247,7 @@ fn remove_earlier_attachment(
     let Attachment { network, ifname, .. } = earlier;
     let sandbox = &target.selector.sandbox;
     if *network == target.network && earlier.result.is_none() {
-        // A command was killed during ADD.
+        // An attachment without a result means that an earlier command was killed during ADD.
         return connector.remove_stale(earlier);
     }
     if target.sandbox.has_interface(ifname)? {
@@ -270,7 +269,7 @@ fn remove_earlier_attachment(
 pub struct DisconnectOptions {
     /// Forget the attachment even if a plugin fails.
     pub force: bool,
-    /// It is no error if the network or the sandbox does not exist.
+    /// Skip the checks that the network and the sandbox exist, as cnitool's `del` does.
     pub may_be_deleted: bool,
 }
 
@@ -304,7 +303,7 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         }
         detached => detached?,
     }
-    // Another project's portmap may have replaced that of cnm since ADD, and does not know its rules.
+    // If another project's portmap has replaced cnm's portmap since ADD, its DEL has left cnm's rules in place.
     if attachment.capabilities.contains_key("portMappings") && !runtime.is_own_plugin("portmap") {
         HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&attachment.owner())?;
     }
@@ -315,7 +314,7 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
     Ok(Disconnected { attachment, is_saved })
 }
 
-/// The attachment for a DEL that removes anything that is left of a sandbox that is not connected.
+/// Builds an attachment for a sandbox that has no saved one, so that DEL can still remove stale state.
 fn unsaved_attachment(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
@@ -330,11 +329,11 @@ fn unsaved_attachment(
     };
     let ifname = target.selector.ifname.as_deref().unwrap_or(DEFAULT_IFNAME);
     if let Some(other) = target.find_by_interface(attachments, ifname) {
-        // The plugins would delete the interface.
+        // The interface belongs to another network, and DEL would delete it.
         return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
     }
 
-    // A path may be that of a deleted namespace. A name is probably misspelt.
+    // Accept a missing path, because its namespace may have been deleted. A missing name is probably a typo.
     let sandbox = &target.selector.sandbox;
     if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
         return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))
@@ -355,7 +354,7 @@ pub struct Checked {
 /// Calls CHECK for the attachment that the user names.
 ///
 /// # Errors
-/// The first difference that a plugin finds. Code 3 if the sandbox is not connected.
+/// Returns the first difference that a plugin finds. Code 3 if the sandbox is not connected.
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let attachments = runtime.attachments()?;

@@ -1,7 +1,7 @@
-//! The files by which programs in a named sandbox find its DNS servers. A container gets them from its runtime.
+//! Writes `resolv.conf` and `nsswitch.conf` for named sandboxes. Containers get these files from their runtime instead.
 //!
-//! `ip netns exec NAME` mounts the files of `/etc/netns/NAME` over those of `/etc`. A file without the first line of
-//! cnm belongs to the user, and is never changed.
+//! `ip netns exec NAME` mounts the files in `/etc/netns/NAME` over their counterparts in `/etc`. A file that does not
+//! start with cnm's header line belongs to the user, and is never changed.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -18,16 +18,17 @@ use system::user_namespace::is_in_user_namespace;
 
 /// The directory with a subdirectory for each sandbox.
 const DIRECTORY: &str = "/etc/netns";
-/// The first line of the files.
+/// The first line of each generated file. cnm changes only files that start with this line.
 const HEADER: &str = "# Written by `cnm connect`. Delete this line to keep your changes.\n";
 const RESOLV_CONF: &str = "resolv.conf";
-/// With the host's file, glibc would ask systemd-resolved, which does not know the containers.
+/// A sandbox needs its own `nsswitch.conf`: with the host's file, glibc may ask systemd-resolved, which does not know
+/// the containers.
 const NSSWITCH_CONF: &str = "nsswitch.conf";
 /// The address of `cnm-resolver` in each sandbox.
 const RESOLVER: &str = "127.0.0.11";
 
-/// Writes the files of the sandbox at `netns` for those of `attachments` that are its own, or deletes them if these
-/// name no DNS server. A failure is a warning, because the sandbox is connected.
+/// Writes the DNS files of the sandbox at `netns`, or deletes them if none of its attachments has a DNS server. Ignores
+/// the `attachments` of other sandboxes. A failure is only a warning, because the connection itself works.
 pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
     let name = short_name(netns);
     let sandbox = Sandbox::at(netns);
@@ -59,7 +60,7 @@ pub fn update_all(runtime: &Runtime) {
     }
 }
 
-/// The content of `resolv.conf`. `None` if no result has a DNS server.
+/// Returns the content of `resolv.conf`, or `None` if no attachment has a DNS server.
 fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<String> {
     let mut servers = Vec::new();
     let mut search = Vec::new();
@@ -70,7 +71,8 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
         add_new(&mut search, dns.search.into_iter().chain([dns.domain]));
         add_new(&mut options, dns.options);
     }
-    // The resolver knows the names of all networks, and glibc asks the next server only if the first one is silent.
+    // Put cnm's resolver first: it knows the names in all networks, and glibc does not ask the next server after
+    // NXDOMAIN.
     servers.sort_by_key(|server| server != RESOLVER);
 
     let mut text: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
@@ -80,7 +82,8 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
     (!servers.is_empty()).then_some(text)
 }
 
-/// Adds the words that a list lacks. A DHCP server may have chosen them, so each must be a single word.
+/// Appends the words that `list` lacks. Skips values with spaces or control characters, with which a DHCP server could
+/// inject lines into `resolv.conf`.
 fn add_new(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
     for word in words {
         if !word.is_empty() && word.chars().all(|character| character.is_ascii_graphic()) && !list.contains(&word) {
@@ -89,7 +92,7 @@ fn add_new(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
     }
 }
 
-/// The host's `nsswitch.conf`, with `/etc/hosts` and DNS as the only sources of host names.
+/// Returns the host's `nsswitch.conf`, changed so that host names come only from `/etc/hosts` and DNS.
 fn nsswitch_conf(of_host: &str) -> String {
     let others = of_host.lines().filter(|line| !line.trim_start().starts_with("hosts:"));
     others.chain(["hosts: files dns"]).map(|line| format!("{line}\n")).collect()
@@ -106,11 +109,11 @@ fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
         let path = directory.join(name);
         let text = format!("{HEADER}{text}");
         if generated.contains(&path) {
-            // In place, because running programs have mounted this file.
+            // Overwrite the file in place: running processes have it bind-mounted, and would not see a replacement.
             fs::write(&path, text)?;
         } else if path.symlink_metadata().is_err() {
             file::replace(&path, &directory.join(".cnm-new"), text.as_bytes(), Access::Public, Durability::Volatile)?;
-            // All users of the sandbox read it, whatever the umask is.
+            // Every user in the sandbox must be able to read the file, regardless of the umask.
             fs::set_permissions(&path, Permissions::from_mode(0o644))?;
         }
     }
@@ -129,7 +132,7 @@ fn delete(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// The files of a sandbox that cnm has written.
+/// Returns the files in a sandbox's directory that start with cnm's header line.
 fn generated_files(directory: &Path) -> Vec<PathBuf> {
     let paths = [RESOLV_CONF, NSSWITCH_CONF].into_iter().map(|name| directory.join(name));
     paths.filter(|path| fs::read_to_string(path).is_ok_and(|text| text.starts_with(HEADER))).collect()

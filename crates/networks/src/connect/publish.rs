@@ -12,14 +12,15 @@ use serde_json::{Value, json};
 use crate::connect::host_ports::{check_host_ports, mapping_field};
 use crate::held_ports::mappings;
 
-/// Where a host port is searched if the user names none: Linux's default range of ephemeral ports, as in Docker.
+/// The range from which a host port is chosen if the user gives none: Linux's default ephemeral ports, as in Docker.
 const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
 
 /// A value of `--publish`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
     host_ip: Option<IpAddr>,
-    /// As many as `container_ports`, or the candidates for its only port. `None`: any free ones.
+    /// One host port for each container port, or a range to choose from for a single container port. `None` means any
+    /// free ports.
     host_ports: Option<RangeInclusive<u16>>,
     container_ports: RangeInclusive<u16>,
     protocol: String,
@@ -27,9 +28,6 @@ pub struct Publish {
 
 impl Publish {
     /// Parses `[[ADDRESS:][HOST_PORT]:]PORT[/PROTOCOL]`. Ports can be ranges, and an IPv6 address is in brackets.
-    ///
-    /// # Errors
-    /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let protocol = protocol.to_ascii_lowercase();
@@ -50,7 +48,7 @@ impl Publish {
         Ok(Self { host_ip: host_ip.transpose()?, host_ports, container_ports, protocol })
     }
 
-    /// The entry of `portMappings` for one port.
+    /// Returns the `portMappings` entry for one port.
     fn mapping(&self, host_port: u16, container_port: u16) -> Value {
         let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": self.protocol});
         if let Some(address) = self.host_ip {
@@ -59,7 +57,7 @@ impl Publish {
         mapping
     }
 
-    /// The host port for a port of the container, unless a free one must be chosen.
+    /// Returns the host port that the user gave for a container port, or `None` if a free port must be chosen.
     fn fixed_host_port(&self, container_port: u16) -> Option<u16> {
         let ports = self.host_ports.as_ref().filter(|ports| ports.len() == self.container_ports.len())?;
         Some(ports.start() + (container_port - self.container_ports.start()))
@@ -76,10 +74,11 @@ fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
     }
 }
 
-/// Adds the ports to the capabilities of a new attachment. A chosen host port is none of the `others`.
+/// Adds the requested ports to a new attachment's `portMappings`. When it chooses a free host port, it skips the ports
+/// that the attachments in `others` publish.
 ///
 /// # Errors
-/// If the network cannot publish ports, or a range has no free one.
+/// If the network cannot publish ports, or a range has no free port.
 pub(super) fn add_ports(
     network: &NetworkConfig,
     requests: &[Publish],

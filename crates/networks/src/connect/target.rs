@@ -11,7 +11,7 @@ use libcni::sandbox::{Sandbox, short_name};
 
 use crate::store;
 
-/// How the user names an attachment.
+/// The command-line arguments that identify an attachment.
 #[derive(Debug, Clone, Default)]
 pub struct Selector {
     /// Name or id of the network.
@@ -28,7 +28,7 @@ pub struct Selector {
     pub id: Option<String>,
 }
 
-/// A selector, and what it names.
+/// A [`Selector`] whose network, sandbox and container have been looked up.
 pub(crate) struct ResolvedSelector<'a> {
     pub selector: &'a Selector,
     /// The name of the network.
@@ -44,9 +44,6 @@ pub(crate) struct ResolvedSelector<'a> {
 impl<'a> ResolvedSelector<'a> {
     /// Finds the network, the sandbox and the container, and validates all names, because they become parts of file
     /// names.
-    ///
-    /// # Errors
-    /// If a name is not valid.
     pub(crate) fn new(runtime: &Runtime, selector: &'a Selector) -> Result<Self, Error> {
         let network = store::network_name(runtime, &selector.network);
         let argument = &selector.sandbox;
@@ -76,8 +73,8 @@ impl<'a> ResolvedSelector<'a> {
         self.container_ifname.is_none()
     }
 
-    /// Checks that the container still runs, by its interface. The saved path of its network namespace may contain the
-    /// id of a process that has ended, and that now belongs to another process.
+    /// Checks that the container is still running, by looking for its interface. The saved path `/proc/PID/ns/net`
+    /// proves nothing, because the PID may have been reused.
     ///
     /// # Errors
     /// Code 3 if the namespace does not have the container's interface.
@@ -122,8 +119,8 @@ impl<'a> ResolvedSelector<'a> {
         selected
     }
 
-    /// Finds the attachment of an interface of this sandbox to any network. An attachment to the network of the command
-    /// comes first.
+    /// Finds the attachment that uses the interface `ifname` of this sandbox, in any network. Prefers the selected
+    /// network.
     pub(crate) fn find_by_interface<'b>(&self, attachments: &'b [Attachment], ifname: &str) -> Option<&'b Attachment> {
         let is_here = |other: &&Attachment| {
             other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
@@ -134,9 +131,9 @@ impl<'a> ResolvedSelector<'a> {
     /// Finds the saved attachment that the command line means. `command` is for the error message.
     ///
     /// # Errors
-    /// Code 3 if the sandbox is connected to the network only by other interfaces, or by several and the command line
-    /// names none. DEL of the wrong interface could remove parts of the others, because some plugins use only the
-    /// container id.
+    /// Code 3 if `--ifname` names none of the sandbox's interfaces in this network, or if there are several and
+    /// `--ifname` is missing. Guessing is unsafe: some plugins identify state only by container id, so DEL could damage
+    /// another interface.
     pub(crate) fn find_attachment(
         &self,
         attachments: &[Attachment],
@@ -175,7 +172,7 @@ impl<'a> ResolvedSelector<'a> {
         Ok(Some(attachment))
     }
 
-    /// The error if the sandbox is not connected to the network.
+    /// Returns the error for an interface that is not connected to the selected network.
     pub(crate) fn not_connected(&self, ifname: &str) -> Error {
         let msg = format!("{ifname} of {} is not connected to network {}", self.selector.sandbox, self.network);
         Error::new(Code::UnknownContainer, msg)

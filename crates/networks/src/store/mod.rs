@@ -20,28 +20,24 @@ use libcni::runtime::Runtime;
 
 use crate::text::misspelling::most_similar;
 
-/// What to do if a network does not exist.
+/// The advice in the error for a network that does not exist.
 const LIST_ADVICE: &str = "`cnm network ls` lists all";
 
-/// All networks. Reports a warning for each file that cannot be used.
-///
-/// # Errors
-/// If the directory cannot be read.
+/// Returns all networks, and warns of each file that cannot be used.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let content = read_networks(runtime)?;
     runtime.warn_of_invalid_files(&content.invalid_files);
     Ok(content.networks)
 }
 
-/// Reads the networks in `NETCONFPATH`, and those of podman 5 and Docker. Reports no warnings.
-///
-/// # Errors
-/// If the directory cannot be read.
+/// Reads the networks in `NETCONFPATH`, and the networks that podman 5 and Docker created with cnm's drivers. Reports
+/// no warnings.
 pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
     Ok(read_with_hidden(runtime)?.0)
 }
 
-/// Like [`read_networks`], and the networks of podman and Docker whose name an earlier network has.
+/// Like [`read_networks`], but also returns the podman and Docker networks that are hidden by another network of the
+/// same name.
 pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
     let mut content = read_directory(&runtime.config_dir)?;
     let files = content.networks.len();
@@ -56,10 +52,7 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
     Ok((content, hidden))
 }
 
-/// The network with this name or id, also one of [`results`].
-///
-/// # Errors
-/// Those of [`needed_network`].
+/// Like [`needed_network`], but also finds networks that are known only from their containers' saved [`results`].
 pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
@@ -68,26 +61,21 @@ pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkCon
     find(runtime, &networks, argument).cloned().map_or_else(|| needed_network(runtime, argument), Ok)
 }
 
-/// The network with this name or id.
+/// Returns the network with this name or id.
 ///
 /// # Errors
-/// Code 7, with the most similar name.
+/// Code 7 if there is no such network. The error names the likely cause, such as a typo or an invalid file.
 pub fn network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     network_or_advice(runtime, argument, LIST_ADVICE)
 }
 
-/// Like [`network`], for commands with many arguments. Reads the networks only if it is not among `known`.
-///
-/// # Errors
-/// Code 7, with the most similar name.
+/// Like [`network`], but searches `known` first, so that a command with many arguments does not reread all files.
 pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str) -> Result<NetworkConfig, Error> {
     find(runtime, known, argument).map_or_else(|| network(runtime, argument), |network| Ok(network.clone()))
 }
 
-/// Like [`network`], for commands that use a network instead of cleaning up after it.
-///
-/// # Errors
-/// Code 7, with the most similar name, or else the command that creates the network.
+/// Like [`network`], but the error may suggest `cnm network create`. For commands that use a network rather than remove
+/// it.
 pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);
@@ -95,7 +83,7 @@ pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig
     network_or_advice(runtime, argument, &format!("{LIST_ADVICE}, `cnm network create {argument}` creates it"))
 }
 
-/// Finds a network. The error has `advice` if no network has a similar name.
+/// Finds a network by name or id. If there is none, the error names the likely cause, or else gives `advice`.
 fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<NetworkConfig, Error> {
     let networks = networks(runtime)?;
     if let Some(network) = find(runtime, &networks, argument) {
@@ -146,22 +134,20 @@ fn guess_network_names(file: &Path) -> Vec<String> {
     names
 }
 
-/// The name of the network with this name or id. If there is none, the argument itself: its file may be deleted.
+/// Resolves a network's name or id to its name. Returns an unknown argument unchanged, because it may name a network
+/// whose file was deleted.
 pub(crate) fn network_name(runtime: &Runtime, argument: &str) -> String {
     let networks = read_networks(runtime).unwrap_or_default().networks;
     find(runtime, &networks, argument).map_or_else(|| argument.to_owned(), |network| network.name.clone())
 }
 
-/// The name of the network with this name or id, which must have a file or a container.
-///
-/// # Errors
-/// Code 7, with the most similar name.
+/// Resolves a network's name or id to its name. Fails unless the network exists or still has containers.
 pub fn used_network_name(runtime: &Runtime, argument: &str, attachments: &[Attachment]) -> Result<String, Error> {
     let name = network_name(runtime, argument);
     if attached_to(attachments, &name).next().is_some() { Ok(name) } else { Ok(network(runtime, argument)?.name) }
 }
 
-/// The error if a network has the name of an existing one.
+/// Returns the error for creating a network with the same name as the existing `network`.
 pub fn name_in_use(network: &NetworkConfig) -> Error {
     let NetworkConfig { name, file, .. } = network;
     let details = if network.is_built_in() {
@@ -174,8 +160,8 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
     Error::config(format!("network {name} exists already")).with_details(details)
 }
 
-/// Finds a network by its name or a prefix of its id. A short prefix, like `cafe`, may be the name of a deleted network
-/// whose containers are still connected. Then it does not mean another network.
+/// Finds a network by its name or id prefix. A short argument like `cafe` is not taken as an id prefix if containers
+/// are still connected to a deleted network of that name.
 fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     let network = find_network(networks, argument)?;
     if network.name == argument || argument.len() >= SHORT_ID {
