@@ -48,8 +48,8 @@ impl Batch {
     }
 }
 
-/// Starts the process of a plugin. A script may be a wrapper that reads each call, and plugins up to 22bfaad refuse the
-/// argument.
+/// Starts a plugin's batch process. `None` for a script, which may be a wrapper that must see each call, and for a
+/// plugin that refuses the argument, as cnm's plugins up to 0.1.0 do.
 fn start(program: &Path) -> Option<Coprocess> {
     let mut magic = [0; 4];
     File::open(program).and_then(|mut file| file.read_exact(&mut magic)).ok().filter(|()| magic == *b"\x7fELF")?;

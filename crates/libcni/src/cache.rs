@@ -1,7 +1,7 @@
 //! The attachments that libcni saves in `/var/lib/cni/results`, one file for each.
 //!
-//! Names and contents of the files are those of libcni. So `cnm` can detach what podman, cnitool and other users of
-//! libcni have attached, and they can detach what `cnm` has attached.
+//! The files have libcni's names and format. So `cnm` can detach what podman, cnitool and other users of libcni have
+//! attached, and they can detach what `cnm` has attached.
 
 use std::fs;
 use std::io;
@@ -21,8 +21,8 @@ use system::file::{self, Access, Durability};
 /// The value of `kind` in the files.
 const KIND: &str = "cniCacheV1";
 
-/// The key in the capabilities of a container that Docker has not started yet, with the time until which it may take
-/// (Unix time). No plugin gets it.
+/// The capability key that marks a container which Docker is still starting. Its value is the deadline of the start, in
+/// Unix time. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
 /// How long Docker may need from one step of a container's start to the next one.
@@ -203,8 +203,7 @@ impl Cache {
         self.directory.join("results")
     }
 
-    /// The directories in which runtimes let libcni save its files: the default, that of Multus, and that of
-    /// cri-dockerd.
+    /// Returns the directories in which libcni saves results: the default, Multus's and cri-dockerd's.
     fn all_results(&self) -> [PathBuf; 3] {
         [self.results(), self.directory.join("multus/results"), self.directory.join("cache/results")]
     }
@@ -353,7 +352,7 @@ impl Cache {
     }
 }
 
-/// The three parts are valid names of a network, a container and an interface, which contain no slash.
+/// Returns the name of an attachment's file. Valid network names, container ids and interface names have no slash.
 fn file_name(attachment: &Attachment) -> String {
     format!("{}-{}-{}", attachment.network, attachment.container_id, attachment.ifname)
 }

@@ -13,8 +13,8 @@ use crate::sandbox::short_name;
 
 /// The key with which `cnm` passes the name of a sandbox to the plugins, like podman.
 pub const POD_NAME: &str = "K8S_POD_NAME";
-/// The key with which Kubernetes passes the id of the sandbox, and `cnm` that of Docker's container, whose endpoints
-/// have other ids.
+/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm also uses it for the id of a Docker container, because
+/// Docker's endpoints have their own ids.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 fn argument<'a>(attachment: &'a Attachment, wanted: &str) -> Option<&'a str> {
@@ -34,7 +34,7 @@ fn unique_name(attachment: &Attachment) -> Option<String> {
     )
 }
 
-/// The id of an attachment's container, if it is another one than that of the attachment.
+/// Returns the engine's id of an attachment's container, which may differ from `CNI_CONTAINERID`.
 pub fn engine_id(attachment: &Attachment) -> Option<&str> {
     argument(attachment, ENGINE_ID)
 }

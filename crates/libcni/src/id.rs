@@ -27,12 +27,12 @@ pub fn short_id(id: &str) -> &str {
     if id.len() > 32 { id.get(..length).unwrap_or(id) } else { id }
 }
 
-/// The id of a network: a hash of its name, like those of podman and nerdctl for CNI networks.
+/// Returns a network's id: the hash of its name, as podman and nerdctl compute it for CNI networks.
 pub fn network_id(name: &str) -> String {
     hash(name)
 }
 
-/// 64 hexadecimal digits.
+/// Returns the SHA-256 hash of a string as 64 hexadecimal digits.
 pub fn hash(text: &str) -> String {
     Sha256::digest(text).iter().fold(String::new(), |id, byte| format!("{id}{byte:02x}"))
 }

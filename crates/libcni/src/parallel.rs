@@ -13,8 +13,8 @@ const CONTAINERS_PER_THREAD: usize = 50;
 /// More threads would mostly wait for the kernel's locks, and for the resolver.
 const MAX_THREADS: usize = 4;
 
-/// Calls `work` for each container with a [batched](Runtime::batched) runtime, and shows the progress. The calls begin
-/// in the order of `containers`, which is also that of the results.
+/// Calls `work` for each container with a [batched](Runtime::batched) runtime, and shows the progress. The calls begin,
+/// and the results are returned, in the order of `containers`.
 pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl Fn(&Runtime, &T) -> R + Sync) -> Vec<R> {
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let threads = (containers.len() / CONTAINERS_PER_THREAD).min(processors).min(MAX_THREADS);

@@ -61,7 +61,7 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The namespace may be that of another container.
+        // The namespace at the saved path may belong to another container.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
@@ -78,7 +78,7 @@ pub fn repair(
     }
 
     let certainty = runtime.update_published_ports(&mut network);
-    // Ports return only after the plugin `firewall` has said whether they are open.
+    // Repair `firewall` before `portmap`, so that ports which must stay closed are never open in between.
     let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
     if let Some(portmap) = position(PluginKind::Portmap)
         && let Some(firewall) = position(PluginKind::Firewall)
@@ -90,7 +90,7 @@ pub fn repair(
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
-    // Without a link, nothing proves that a process is still that of the container.
+    // Without a link, nothing proves that the PID in the namespace's path still belongs to the container.
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     for plugin in &network.plugins {
@@ -161,8 +161,8 @@ fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() { "its ADD has not ended" } else { "another project's plugin has connected it" }
 }
 
-/// Returns why a network cannot be checked. CHECK exists since CNI 0.4.0, whose results are those of 0.3. So the
-/// plugins of cnm get that version instead.
+/// Returns why a network cannot be checked, or `None` if it can. CHECK exists since CNI 0.4.0, which has the same
+/// result format as 0.3. So a 0.3 network with only cnm's plugins is changed to 0.4.0.
 fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Option<String>, Error> {
     let version = network.known_version()?;
     if network.disable_check {

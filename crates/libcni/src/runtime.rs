@@ -134,8 +134,8 @@ impl Runtime {
         delegate::find(&self.path, kind).is_ok()
     }
 
-    /// Executes a plugin and returns its stdout. `command` is that of a [`cni::Command`], or [`cni::REPAIR`], which is
-    /// no command of the CNI specification.
+    /// Executes a plugin and returns its stdout. `command` is the name of a [`cni::Command`], or cnm's extension
+    /// [`cni::REPAIR`].
     ///
     /// # Errors
     /// The error of the plugin, with the names of the plugin and the command.
@@ -147,7 +147,7 @@ impl Runtime {
         container: &ContainerVariables,
     ) -> Result<Vec<u8>, Error> {
         let variables = self.variables(command, container);
-        // ADD and DEL always have their own process, like those of other runtimes.
+        // ADD and DEL always run in their own process, as with other runtimes.
         let is_batched = self.batch.is_some()
             && ![Command::Add, Command::Del].map(Command::as_str).contains(&command)
             && self.is_own_plugin(&plugin.name);
@@ -217,9 +217,6 @@ impl Runtime {
     }
 
     /// All attachments. Reports a warning for each file that is not valid.
-    ///
-    /// # Errors
-    /// If the files cannot be read.
     pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read()?;
         self.warn_of_invalid_files(&content.invalid_files);
@@ -227,9 +224,6 @@ impl Runtime {
     }
 
     /// The attachments to one network. Reads only their files.
-    ///
-    /// # Errors
-    /// If the files cannot be read.
     pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read_network(network)?;
         self.warn_of_invalid_files(&content.invalid_files);

@@ -44,7 +44,7 @@ pub(crate) struct OnDemandDaemon {
     pub(crate) socket: PathBuf,
     /// A request that changes nothing.
     ping: (&'static str, Framing),
-    /// Whether cnm has state for it. The socket of the DHCP daemon may be that of the reference plugin.
+    /// Whether cnm has state for the daemon. If not, the DHCP socket may belong to the reference plugin's daemon.
     is_needed: fn() -> bool,
 }
 

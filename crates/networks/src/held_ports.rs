@@ -28,9 +28,6 @@ impl HeldPort<'_> {
 }
 
 /// The ports of the running containers, except those that several containers may have.
-///
-/// # Errors
-/// If the rules cannot be read.
 pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
     list_of(runtime, attachments, NetnsState::Exists)
 }

@@ -25,9 +25,9 @@ use traces::Traces;
 /// Whether the network namespace of an attachment exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NetnsState {
-    /// A path leads to it.
+    /// A path leads to the namespace.
     Exists,
-    /// No path does, and no process is in it. An open file may still keep it.
+    /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
     /// The file does not contain the path, or the runtime is about to create the namespace.
     Unknown,
@@ -36,13 +36,13 @@ pub enum NetnsState {
 /// What the kernel knows of an attachment's link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// It has the mark of cnm, so a driver of cnm will execute its DEL.
+    /// The link has cnm's mark, so cnm's driver will execute the attachment's DEL.
     Marked,
     /// Like `Marked`, but its end in the sandbox was moved to a namespace that cannot be entered.
     Moved,
-    /// DEL has begun to delete it, or it is that of a later ADD.
+    /// DEL has begun to delete the link, or a later ADD has created it.
     Leaving,
-    /// It does not exist.
+    /// The link does not exist.
     Missing,
     /// Another project's plugin has connected the container.
     Foreign,
@@ -63,7 +63,7 @@ pub struct Endpoint {
     pub link_state: LinkState,
     /// The link and where it is, if that is certain: the host's end of a veth pair, or the link in the sandbox.
     pub link: Option<(Netns, Link)>,
-    /// Whether a container may still use its addresses. A hint is enough for that.
+    /// Whether a container may still use the endpoint's addresses. True in case of doubt.
     pub is_in_use: bool,
 }
 

@@ -66,8 +66,8 @@ impl<'a> Traces<'a> {
         Ok(similar)
     }
 
-    /// Whether a link in the sandbox with this id, or its other end, has the mark of another attachment. That proves
-    /// nothing behind Multus, which calls cnm with another network's name.
+    /// Whether a link in the sandbox `id`, or its veth peer, has another attachment's mark. With Multus such a mark
+    /// proves nothing, because Multus calls cnm with another network name.
     fn is_of_other(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let outer =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -87,7 +87,7 @@ impl<'a> Traces<'a> {
             _ => self.has_address(namespace, link) || (is_private && self.has_own_mac(link)),
         };
         namespace.links.iter().filter(|link| self.has_mac(link)).find(may_be_it)?;
-        // DEL gets no path, because the link may be that of a successor with the same addresses.
+        // DEL gets no path, because the link may belong to a newer container with the same addresses.
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 

@@ -5,9 +5,9 @@ use libcni::configuration::NetworkConfig;
 
 use crate::store::subnets::{find_overlap, of_host};
 
-/// Its name.
+/// The name of the built-in network.
 pub(crate) const NAME: &str = "bridge";
-/// Its link.
+/// The name of the built-in network's bridge device.
 const LINK: &str = "cnm0";
 
 /// Whether a network is the built-in `bridge`. `cnm network create --subnet` replaces it.

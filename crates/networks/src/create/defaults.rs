@@ -82,7 +82,7 @@ impl Defaults {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
             Some(names) => names.iter().all(|name| !options.contains_key(*name)),
-            // The defaults of the driver `bridge` are those of both modes.
+            // Managed and unmanaged bridges share their defaults. Skip the options that an unmanaged bridge lacks.
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 

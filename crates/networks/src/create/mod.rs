@@ -130,7 +130,7 @@ fn create_with_defaults(
     Ok(network)
 }
 
-/// The configuration of a new network, whose subnets are not those of the other `networks`.
+/// Builds the configuration of a new network. Its subnets do not overlap the existing `networks`.
 fn build_conflist(
     runtime: &Runtime,
     requested: &NewNetwork,

@@ -56,9 +56,6 @@ impl Pools {
 
 impl Pool {
     /// Checks that the parts are smaller than the pool, and have addresses for containers.
-    ///
-    /// # Errors
-    /// If they are not.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let Self { base, size } = self;
         if *size < base.prefix_len() || *size > base.max_prefix_len() - 2 {

@@ -15,11 +15,11 @@ use crate::text::misspelling::most_similar;
 
 /// The file with the settings.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
-/// For errors.
+/// The example of valid settings that errors show.
 const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
                        default-network-opts.bridge.mtu = \"1400\"";
 
-/// The content of the file. The names are those of Docker's `daemon.json`.
+/// The content of `/etc/cni/cnm.toml`. The keys are named as in Docker's `daemon.json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CreateSettings {

@@ -25,7 +25,7 @@ pub fn has_ingress(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress())
 }
 
-/// Whether a host needs the links and rules of a network without a container, to reach those of other hosts.
+/// Whether a host needs a network's links and rules even without a local container, to reach other hosts' containers.
 pub fn exists_without_containers(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress() || overlay.is_pod_network())
 }
@@ -86,7 +86,7 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // ADD takes for granted that the rules in the tables of others exist, if those of cnm do.
+        // If cnm's own table has its rules, ADD does not check other programs' tables. A repair does.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })

@@ -40,7 +40,7 @@ pub struct NewNetwork {
     pub internal: bool,
     /// Whether the network has container DNS.
     pub dns: bool,
-    /// The upstream DNS servers. If there are none, those of the host.
+    /// The upstream DNS servers. If the list is empty, the host's servers are used.
     pub dns_servers: Vec<IpAddr>,
     /// The driver's options (`-o KEY=VALUE`), with the names of Docker, podman or the plugin.
     pub options: BTreeMap<String, String>,

@@ -46,7 +46,7 @@ impl Driver {
     /// Docker's drivers.
     pub const ALL: [Self; 4] = [Self::Bridge, Self::Macvlan, Self::Ipvlan, Self::Overlay];
 
-    /// Docker's name of the driver, or that of the plugin.
+    /// Returns Docker's name for the driver, or the plugin's name if Docker has no such driver.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Bridge | Self::UnmanagedBridge => "bridge",

@@ -1,7 +1,7 @@
-//! The MTU of new bridge networks: that of the way out, like podman's own networks.
+//! Gives new bridge networks the uplink's MTU, as podman does for its own networks.
 //!
-//! With 1500, transfers of rootless podman take ten times as long as with the 65520 of its way out. Behind a VPN,
-//! packets of 1500 bytes are too large.
+//! With 1500, rootless podman's transfers take ten times as long as with its uplink's MTU of 65520. If the uplink is a
+//! VPN, packets of 1500 bytes are too large.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -391,7 +391,7 @@ pub(super) fn flag(text: &str) -> Result<bool, Error> {
     }
 }
 
-/// Parses a number of bits, like `500k`, `100M` or `10G`. The units are those of `tc`: 1000, not 1024.
+/// Parses a number of bits, like `500k`, `100M` or `10G`. As in `tc`, `k` means 1000, not 1024.
 pub(super) fn bits(text: &str) -> Result<u64, Error> {
     let units = [("k", 1_000), ("M", 1_000_000), ("G", 1_000_000_000)];
     let unit = units.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)));

@@ -100,7 +100,7 @@ impl Report {
 
 /// How long the kernel may need to delete a network namespace that has lost its path.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two looks whether it has.
+/// How often to poll whether the kernel has deleted a network namespace.
 const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until the kernel has deleted the sandboxes whose paths were just deleted. Until then, they look like those in
@@ -203,7 +203,7 @@ pub(crate) struct Pruner<'a> {
     options: &'a PruneOptions,
     /// The saved attachments of the network.
     attachments: Vec<Attachment>,
-    /// Those that exist in the kernel. A runtime may have saved them elsewhere.
+    /// The network's endpoints in the kernel. A runtime may have saved their results where cnm does not look.
     connected: Vec<Owner>,
     locator: Locator,
 }
@@ -261,8 +261,8 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let kind = &plugin.name;
-            // `disableGC` protects containers that a runtime does not know. The kernel knows all those of the plugins
-            // of cnm, but not those of others.
+            // `disableGC` protects containers that the caller of GC does not know. cnm finds its own plugins'
+            // containers in the kernel, so it obeys the key only for other projects' plugins.
             if network.disable_gc && !runtime.is_own_plugin(kind) {
                 notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
                 continue;
@@ -360,7 +360,7 @@ impl<'a> Pruner<'a> {
     }
 }
 
-/// Whether an endpoint in the kernel is that of a saved attachment.
+/// Whether an endpoint in the kernel belongs to a saved attachment.
 fn is_of(attachment: &Attachment, endpoint: &Owner) -> bool {
     let Owner { network, container, ifname } = endpoint;
     (&attachment.network, &attachment.container_id, &attachment.ifname) == (network, container, ifname)

@@ -120,20 +120,20 @@ struct Successors<'a> {
     runtime: &'a Runtime,
     leaving: Option<&'a Path>,
     known: BTreeMap<String, Successor>,
-    /// The CNI versions of those of other projects.
+    /// The CNI versions that other projects' plugins support, by the path of the binary.
     versions: BTreeMap<PathBuf, Vec<String>>,
 }
 
-/// The plugin that has a name from now on.
+/// Which binary runtimes will execute for a plugin name after the revert.
 #[derive(Clone, PartialEq)]
 enum Successor {
-    /// That of another project, at this path.
+    /// Another project's plugin, at this path.
     Foreign(PathBuf),
-    /// That of cnm, which has replaced none.
+    /// cnm's plugin, which has not replaced another project's plugin.
     Own,
-    /// None: that of cnm is removed with its package.
+    /// No binary: cnm's plugin is removed with its package.
     Removed,
-    /// It is in no known directory, so it is not that of cnm.
+    /// The plugin is in no known directory, so it is not cnm's.
     Unknown,
 }
 

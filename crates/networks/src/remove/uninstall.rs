@@ -113,9 +113,6 @@ fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &At
 }
 
 /// What [`clear_host`] would do.
-///
-/// # Errors
-/// If the networks cannot be read.
 pub fn plan(runtime: &Runtime) -> Result<Cleared, Error> {
     let networks = store::networks(runtime)?.into_iter().filter(is_removed).map(|network| network.name).collect();
     Ok(Cleared { networks, has_left_cluster: membership::is_member() })
@@ -128,9 +125,6 @@ fn is_removed(network: &NetworkConfig) -> bool {
 
 /// Removes the networks of `cnm network create`, leaves the cluster, and deletes the links, firewall tables and state
 /// of cnm. Call [`check_unused`] first. Configurations that somebody else has written stay.
-///
-/// # Errors
-/// If something cannot be removed.
 pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     let networks = remove_networks(runtime)?;
     let has_left_cluster = membership::is_member();

@@ -37,9 +37,6 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 ];
 
 /// Marks the endpoints whose DEL cnm will execute. Returns how many.
-///
-/// # Errors
-/// If the attachments cannot be read.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let (attachments, locator) = (runtime.attachments()?, Locator::default());
     let mut times = HashMap::new();
@@ -66,7 +63,7 @@ fn time_of_replacement(runtime: &Runtime, kind: &str) -> Option<SystemTime> {
         if !is_own_binary(&directory.join(kind)).ok()? {
             return None;
         }
-        // Those of `cnm install`, and of the Debian package.
+        // Where `cnm install` and the Debian package keep the replaced plugin.
         let backups = [directory.join(REPLACED).join(kind), directory.join(format!("{kind}.distrib"))];
         times.extend(backups.iter().filter_map(|backup| {
             let backup = fs::symlink_metadata(backup).ok()?;

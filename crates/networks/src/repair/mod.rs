@@ -111,7 +111,7 @@ impl From<RepairReport> for Outcome {
     }
 }
 
-/// The networks whose firewall rules are those of 6580995 or 1d1cf5d.
+/// Returns the networks whose firewall rules still have the layout of 0.1.0-alpha or 0.1.0-beta.
 fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     let mut networks: HashSet<&str> = attachments.iter().map(|attachment| attachment.network.as_str()).collect();
     // If the rules cannot be read, the plugins report it.
@@ -130,7 +130,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
             && !definitions::is_defined(&network.name)
     });
     if !missed.is_empty() {
-        // None must be removed meanwhile.
+        // The lock keeps other commands from removing an overlay while it is advertised.
         let _lock = runtime.lock_configurations()?;
         missed.iter().filter(|network| network.file.exists()).for_each(definitions::define_existing);
     }

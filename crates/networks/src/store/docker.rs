@@ -19,7 +19,7 @@ use system::file::{self, Access, Durability};
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
 
 const DIRECTORY: &str = "/var/lib/cnm/docker";
-/// The metric of the default route. That of Docker's own interface in the container has priority.
+/// The metric of the overlay's default route. It is high, so that the route by Docker's own interface has priority.
 const METRIC: &str = "4096";
 /// The capability of `dnsname` for containers in which Docker's own DNS server answers.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
@@ -48,7 +48,7 @@ pub struct DockerNetwork {
     pub ranges: Vec<IpNet>,
     /// `--internal`.
     pub internal: bool,
-    /// Whether containers on other hosts find those of this host by name.
+    /// Whether containers on other hosts can resolve the names of this host's containers.
     pub dns: bool,
     /// The options of the driver.
     pub options: BTreeMap<String, String>,
@@ -104,9 +104,6 @@ impl DockerNetwork {
     }
 
     /// Saves the network.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
     pub fn write(&self) -> Result<(), Error> {
         write(&self.file(), &json!(self))
     }
@@ -123,9 +120,6 @@ pub fn endpoint_path(network: &str, endpoint: &str) -> PathBuf {
 }
 
 /// Deletes the files of a network's endpoints whose ids are selected.
-///
-/// # Errors
-/// If one cannot be deleted.
 pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
     let directory = Path::new(DIRECTORY).join(network);
     let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
@@ -151,9 +145,6 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
 }
 
 /// Writes a file.
-///
-/// # Errors
-/// If it cannot be written.
 pub fn write(path: &Path, document: &Value) -> Result<(), Error> {
     // Two processes may write files of different networks at the same time.
     let temporary = path.with_extension("new");
@@ -162,9 +153,6 @@ pub fn write(path: &Path, document: &Value) -> Result<(), Error> {
 }
 
 /// Deletes a file, if it exists.
-///
-/// # Errors
-/// If it cannot be deleted.
 pub fn delete(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", path.display())))
 }

@@ -31,8 +31,8 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
     used.iter().find(|other| other.subnet.contains(subnet) || subnet.contains(&other.subnet))
 }
 
-/// The subnets of all networks: `networks`, those of nerdctl in directories of `directory`, and those of podman if it
-/// uses netavark.
+/// Returns the subnets used by `networks`, by nerdctl's networks in subdirectories of `directory`, by podman's netavark
+/// networks, and by Docker's overlays whose names are not known yet.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&in_directories(directory)) {

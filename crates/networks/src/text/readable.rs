@@ -3,8 +3,7 @@
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-/// The keys that come first in JSON for people: those of CNI configurations, and those of `docker network inspect` in
-/// its order.
+/// The keys that are printed first, in this order: CNI's keys, then the keys of `docker network inspect`.
 const FIRST_KEYS: [&str; 19] = [
     "cniVersion",
     "cniVersions",

@@ -89,7 +89,7 @@ impl AllowRule {
         Ok(Some(Subnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }
 
-    /// Whether it says who reaches a published port in the subnet: all clients, or those of an allow-list.
+    /// Whether the rule opens a published port in the subnet, either to all clients or to an allow-list.
     pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
         let (address, _) = port.target;
         subnet.addresses.contains(&address)

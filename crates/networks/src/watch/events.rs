@@ -33,10 +33,10 @@ pub(super) enum Event {
 /// Which containers are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
-    /// None, except those of changed links and sandboxes, and those whose repair has failed.
+    /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
     #[default]
     None,
-    /// One of each network. If it differs, all of that network.
+    /// One container of each network. If that container is damaged, all containers of its network.
     Sample,
     All,
 }
@@ -141,7 +141,7 @@ pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Lin
         || String::from_utf8_lossy(configuration).contains(&format!("\"{}\"", link.name))
 }
 
-/// The sockets for the kernel's notifications. Those of nf_tables are `None` if the kernel refuses them.
+/// The sockets for the kernel's notifications. The nf_tables monitors are `None` if they cannot be opened.
 pub(super) struct Monitors(HostMonitor, Option<FirewallMonitor>, Option<SandboxMonitor>);
 
 impl Monitors {

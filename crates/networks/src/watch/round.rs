@@ -64,7 +64,8 @@ impl Round<'_> {
         if self.network.is_some() || !self.suspicion.has_firewall_changed {
             return;
         }
-        // CHECK accepts everything while the tables are those of an earlier version, also if a file has loaded them.
+        // Upgrade first: CHECK finds no damage while the tables have an earlier version's layout. A saved ruleset may
+        // have loaded such tables again.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| host::delete_stale_rules(&|user| !is_foreign(&self.runtime, user))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),

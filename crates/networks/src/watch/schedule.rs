@@ -7,7 +7,7 @@ use super::events::Extent;
 
 /// A repair waits until no notification has come for this time: programs change the firewall in several steps.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// It does not wait longer than this.
+/// The longest time that a repair waits for notifications to stop.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a repair. It limits the work against a program that deletes the rules again and again.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ impl Schedule {
         self.last_event = now;
     }
 
-    /// `retry` is the time of the next retry of a failure.
+    /// Returns when the next round is due. `retry` is the time of the next retry of a failed repair.
     pub(super) fn next_round(&self, retry: Option<Instant>) -> Instant {
         let due = self.events.iter().map(|(kind, first)| {
             let time = (self.last_event + QUIET_TIME).min(*first + LONGEST_DELAY);

@@ -10,7 +10,7 @@ use system::process::is_root;
 /// Where podman with root privileges saves its networks.
 const NETWORKS: &str = "/etc/containers/networks";
 
-/// Where podman saves networks: those of the user, if it is not root, and those of root.
+/// Returns podman's network directories: the user's (except for root), and root's (except inside rootless podman).
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
     let of_root = (!is_rootless_podman()).then(|| PathBuf::from(NETWORKS));
     users_directory().into_iter().chain(of_root).collect()

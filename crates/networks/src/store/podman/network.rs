@@ -43,7 +43,7 @@ pub struct PodmanNetwork {
     pub dns_enabled: bool,
     /// The options of the driver.
     pub options: Option<BTreeMap<String, String>>,
-    /// netavark does not pass them to `setup`.
+    /// `--label`. netavark does not pass the labels to the driver's `setup`.
     pub labels: Option<BTreeMap<String, String>>,
     ipam_options: Option<BTreeMap<String, String>>,
     routes: Option<Vec<PodmanRoute>>,
@@ -61,7 +61,7 @@ struct PodmanRoute {
 }
 
 impl PodmanRoute {
-    /// Converts the route. `default_metric` is that of podman's own networks.
+    /// Converts the route. A route with a gateway but no metric gets `default_metric`.
     fn to_route(&self, default_metric: u32) -> Result<Route, Error> {
         let Self { destination, gateway, metric, .. } = *self;
         if self.route_type.as_deref().is_some_and(|name| Route::TYPES_WITHOUT_GATEWAY.contains(&name)) {
