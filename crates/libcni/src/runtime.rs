@@ -153,7 +153,7 @@ impl Runtime {
             && self.is_own_plugin(&plugin.name);
 
         let output = self.find(plugin).and_then(|program| {
-            let batch = self.batch().filter(|_| is_batched);
+            let batch = if is_batched { self.batch() } else { None };
             let output = batch.and_then(|mut batch| batch.call(&program, &variables, request));
             output.unwrap_or_else(|| delegate::execute(&program, &variables, request.to_string().as_bytes()))
         });

@@ -50,7 +50,8 @@ pub(crate) struct OnDemandDaemon {
 
 /// The resolver and the DHCP daemon.
 pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
-    let (resolver, dhcp) = (dns::Directory::unlocked().socket(), dhcp::default_socket());
+    let resolver = dns::Directory::unlocked().socket();
+    let dhcp = dhcp::default_socket();
     [
         OnDemandDaemon {
             name: dns::PROGRAM,

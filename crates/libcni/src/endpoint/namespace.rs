@@ -24,7 +24,8 @@ impl Namespace {
 
     /// The sandbox of `kernel`.
     pub(super) fn of(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
-        let (links, addresses) = (kernel.links(Netns::Sandbox, 0)?, kernel.all_addresses(Netns::Sandbox)?);
+        let links = kernel.links(Netns::Sandbox, 0)?;
+        let addresses = kernel.all_addresses(Netns::Sandbox)?;
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 

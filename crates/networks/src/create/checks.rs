@@ -148,7 +148,9 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     }
     let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
-    if let Some(subnet) = subnet.filter(|_| !driver.has_ports()) {
+    if let Some(subnet) = subnet
+        && !driver.has_ports()
+    {
         runtime.note(format!("containers get addresses of {subnet}; use --subnet for those of the parent's network"));
     }
     subnet.ok_or_else(|| {

@@ -59,8 +59,13 @@ pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
     let missing = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else { return Err(missing.with_details("try again")) };
     let mut flags: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
-    flags.extend(network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()).then_some(" --ipv6"));
-    flags.extend((network.is_internal() == Some(true)).then_some(" --internal"));
+    if network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
+        flags += " --ipv6";
+    }
+    if network.is_internal() == Some(true) {
+        flags += " --internal";
+    }
+
     let advice = match network.creator {
         Some(Creator::Cnm(_)) => return Ok(definitions::to_new_network(&network)),
         Some(Creator::Podman) => {

@@ -74,8 +74,10 @@ impl NewNetwork {
             }
         }
         // host-local has the same default. podman and nerdctl show the gateway only if the file has it.
-        let gateway = gateway.or_else(|| first_address(*subnet).filter(|_| self.driver != Driver::Overlay));
-        if let Some(gateway) = gateway {
+        let gateway = gateway.or_else(|| first_address(*subnet));
+        if self.driver != Driver::Overlay
+            && let Some(gateway) = gateway
+        {
             conf["gateway"] = json!(gateway);
         }
         if let Some(prefix) = new.host_prefix(host_prefix) {

@@ -196,7 +196,10 @@ impl Driver {
     /// # Errors
     /// If the mode is unknown.
     pub fn with_mode(self, options: &BTreeMap<String, String>) -> Result<Self, NetworkError> {
-        match options.get(MODE).map(String::as_str).filter(|_| self == Self::Bridge) {
+        if self != Self::Bridge {
+            return Ok(self);
+        }
+        match options.get(MODE).map(String::as_str) {
             None | Some("" | "managed") => Ok(self),
             Some("unmanaged") => Ok(Self::UnmanagedBridge),
             Some(other) => Err(invalid_value(MODE, other, Error::config("expected managed or unmanaged"))),

@@ -243,7 +243,8 @@ impl<'a> Pruner<'a> {
         }
 
         // GC would release the addresses of containers that are in no list.
-        if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?.filter(|_| !self.options.all)
+        if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
+            && !self.options.all
         {
             report.note =
                 Some(format!("no plugin has cleaned up: {link} belongs to a container that cnm does not know"));

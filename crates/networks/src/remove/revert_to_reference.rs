@@ -60,10 +60,12 @@ pub struct Container {
 /// # Errors
 /// If the containers cannot be listed. A container that cannot be handed over is no error, but is reported.
 pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<RevertReport, Error> {
-    let (attachments, locator) = (runtime.attachments()?, Locator::default());
+    let attachments = runtime.attachments()?;
+    let locator = Locator::default();
     let mut successors = Successors { runtime, leaving, known: BTreeMap::new(), versions: BTreeMap::new() };
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    let (networks, mut containers) = (store::networks(runtime)?, Vec::new());
+    let networks = store::networks(runtime)?;
+    let mut containers = Vec::new();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
         let endpoint = locator.locate(attachment);
         let ports = if firewall.has_ports_in_nftables(&attachment.owner())? {
@@ -154,16 +156,20 @@ impl Successors<'_> {
             return vec!["its driver is removed".into()];
         }
 
-        let (mut reasons, mut outdated) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut outdated = Vec::new();
         for plugin in &network.plugins {
-            let (conf, ipam) = (Node::root(&plugin.conf), plugin.ipam());
+            let conf = Node::root(&plugin.conf);
+            let ipam = plugin.ipam();
             let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.name()?, ipam.node())));
             for (name, conf) in [(plugin.name.as_str(), &conf)].into_iter().chain(ipam) {
                 match self.find(name) {
                     Successor::Removed => reasons.extend(self.find_needs(name, conf)),
                     Successor::Foreign(program) => {
                         reasons.extend(describe_own_keys(name, conf));
-                        outdated.extend((!self.supports(&program, &network.version)).then(|| name.to_owned()));
+                        if !self.supports(&program, &network.version) {
+                            outdated.push(name.to_owned());
+                        }
                     }
                     Successor::Own | Successor::Unknown => {}
                 }
@@ -186,7 +192,8 @@ impl Successors<'_> {
         // A runtime may have chosen another one of `cniVersions` than cnm would.
         let version = attachment.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
         let version = version.unwrap_or(&network.version);
-        let (mut reasons, mut outdated) = (Vec::new(), Vec::new());
+        let mut reasons = Vec::new();
+        let mut outdated = Vec::new();
         for plugin in &network.plugins {
             reasons.extend(self.find_needs(&plugin.name, &Node::root(&plugin.conf)));
             if let Some(ipam) = plugin.ipam()

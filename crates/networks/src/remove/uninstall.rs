@@ -62,7 +62,8 @@ pub struct Cleared {
 pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
     let mut attachments = runtime.attachments()?;
-    let (locator, networks) = (Locator::default(), store::networks(runtime)?);
+    let locator = Locator::default();
+    let networks = store::networks(runtime)?;
     attachments.retain(|attachment| {
         let endpoint = locator.locate(attachment);
         let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
@@ -90,7 +91,8 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
             Origin::Docker => "docker",
             Origin::Cnm | Origin::Other => continue,
         };
-        let (name, file) = (&network.name, network.file.display());
+        let name = &network.name;
+        let file = network.file.display();
         return Err(Error::config(format!("the network {name} of {engine} has a driver of cnm"))
             .with_details(format!("run `{engine} network rm {name}`; if {engine} is not installed, delete {file}")));
     }
@@ -159,7 +161,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 
     let mut host = Linux::open(None)?;
     let mut stale: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
-    let (attachments, locator) = (runtime.attachments()?, Locator::default());
+    let attachments = runtime.attachments()?;
+    let locator = Locator::default();
     stale.extend(attachments.iter().map(|attachment| attachment.network.clone()));
     // These are containers of other plugins, which keep their networks.
     for running in attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use) {

@@ -35,13 +35,15 @@ pub(super) fn find_veth(
                 master.is_some_and(|master| master.index == veth.master)
             }
             PluginKind::Ptp => {
-                let (routes, subnets) =
-                    (host.routes(Netns::Host, veth.index).unwrap_or_default(), network.ip_subnets());
+                let routes = host.routes(Netns::Host, veth.index).unwrap_or_default();
+                let subnets = network.ip_subnets();
                 routes.iter().any(|route| subnets.iter().any(|subnet| subnet.contains(&route.dst)))
             }
             _ => false,
         };
-        of_network.extend(belongs.then_some(veth));
+        if belongs {
+            of_network.push(veth);
+        }
     }
     if of_network.is_empty() {
         return Ok(None);

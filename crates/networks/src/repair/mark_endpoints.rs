@@ -38,7 +38,8 @@ const BUNDLED_PLUGINS: [&str; 8] = [
 
 /// Marks the endpoints whose DEL cnm will execute. Returns how many.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
-    let (attachments, locator) = (runtime.attachments()?, Locator::default());
+    let attachments = runtime.attachments()?;
+    let locator = Locator::default();
     let mut times = HashMap::new();
     let mut count = 0;
     for attachment in &attachments {

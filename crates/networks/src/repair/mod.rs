@@ -71,7 +71,7 @@ pub(crate) fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // The first REPAIR in a network marks its rules as upgraded, so this is asked before.
+    // COMPAT(0.1.0-beta): find outdated rules now, because a network's first REPAIR marks them as upgraded.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
     // One container of each network comes first: that restores what all of them share.
     let mut networks = HashSet::new();
@@ -186,7 +186,10 @@ fn repair_attachment(
     };
     let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
     // The watcher leaves the saved result alone, so CHECK reports the change until `cnm repair` is run.
-    if let Some(change) = change.filter(|_| mode != RepairMode::HostOnly && !report.is_disconnected) {
+    if let Some(change) = change
+        && mode != RepairMode::HostOnly
+        && !report.is_disconnected
+    {
         if mode != RepairMode::DryRun {
             runtime.cache.update(&attachment)?;
         }

@@ -124,7 +124,9 @@ impl Suspicion {
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         let is_leaving = Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
         self.links.retain(|known| known.index != link.index);
-        self.links.extend((!is_leaving).then_some(link));
+        if !is_leaving {
+            self.links.push(link);
+        }
         Some(kind)
     }
 }

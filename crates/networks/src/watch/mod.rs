@@ -43,7 +43,9 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     lock::set_timeout(LOCK_TIMEOUT);
 
     let mut schedule = Schedule::new(Instant::now());
-    let (mut suspicion, mut failures, mut known) = (Suspicion::default(), Failures::default(), Known::default());
+    let mut suspicion = Suspicion::default();
+    let mut failures = Failures::default();
+    let mut known = Known::default();
     let mut last_damage: Option<Instant> = None;
     let mut is_first_round = true;
     loop {

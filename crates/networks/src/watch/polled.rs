@@ -28,14 +28,19 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut host_settings = FirewallSettings::read();
     let mut network_files = modification_times(config_dir);
     let mut network_settings = read_network_settings(config_dir);
-    let (mut networks, mut results) = (file_versions(), cache.versions());
+    let mut networks = file_versions();
+    let mut results = cache.versions();
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "the directories may not exist yet")]
         thread::sleep(UPGRADE_INTERVAL);
         let mut events = Vec::new();
-        events.extend(has_changed(&mut networks, file_versions()).then_some(Event::PodmanNetworks));
-        events.extend(has_changed(&mut results, cache.versions()).then_some(Event::SavedResults));
+        if has_changed(&mut networks, file_versions()) {
+            events.push(Event::PodmanNetworks);
+        }
+        if has_changed(&mut results, cache.versions()) {
+            events.push(Event::SavedResults);
+        }
         if has_changed(&mut host_settings, FirewallSettings::read()) {
             events.push(Event::FirewallSettings);
         }
@@ -53,7 +58,9 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
                 Probe::Hung => "did not answer",
             };
             // Each new daemon creates another socket.
-            events.extend(has_changed(reported, socket).then(|| Event::Daemon(format!("{} {what}", daemon.name))));
+            if has_changed(reported, socket) {
+                events.push(Event::Daemon(format!("{} {what}", daemon.name)));
+            }
         }
         events.into_iter().for_each(|event| drop(sender.send(event)));
     }

@@ -79,8 +79,12 @@ impl Round<'_> {
 
     /// The running containers of cnm that are suspected or due for a retry, and the others.
     fn select(&mut self, known: &mut Known) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
-        let (mut selected, mut rest, mut subjects) = (Vec::new(), Vec::new(), HashSet::new());
-        let (attachments, locator, earlier) = (self.runtime.attachments()?, Locator::default(), std::mem::take(known));
+        let mut selected = Vec::new();
+        let mut rest = Vec::new();
+        let mut subjects = HashSet::new();
+        let attachments = self.runtime.attachments()?;
+        let locator = Locator::default();
+        let earlier = std::mem::take(known);
         let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
@@ -120,9 +124,11 @@ impl Round<'_> {
     /// Returns what it has repaired, and the networks that may have a difference, except for failures that are known.
     fn repair(&mut self, attachments: &[Attachment]) -> (Repaired, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
-        let (mut repaired, mut damaged) = (Vec::new(), BTreeSet::new());
+        let mut repaired = Vec::new();
+        let mut damaged = BTreeSet::new();
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
-            let (subject, network) = (Subject::Endpoint(attachment.owner()), &attachment.network);
+            let subject = Subject::Endpoint(attachment.owner());
+            let network = &attachment.network;
             let name = format!("{} in network {network}", container::describe(attachment));
             let is_known = self.failures.contains(&subject);
             match outcome {
@@ -144,7 +150,9 @@ impl Round<'_> {
                     repaired.extend(differences.into_iter().next().map(|difference| (network.clone(), difference)));
                 }
                 Outcome::Intact => {
-                    self.failures.remove(&subject).then(|| log::info(format!("{name} is intact again")));
+                    if self.failures.remove(&subject) {
+                        log::info(format!("{name} is intact again"));
+                    }
                     continue;
                 }
                 Outcome::NotChecked(_) | Outcome::Disconnected => _ = self.failures.remove(&subject),
@@ -187,7 +195,8 @@ impl Round<'_> {
 
         let Suspicion { extent, causes, links, .. } = &self.suspicion;
         for network in networks {
-            let (name, subject) = (&network.name, Subject::Ingress { network: network.name.clone() });
+            let name = &network.name;
+            let subject = Subject::Ingress { network: network.name.clone() };
             let has_cause = (*extent != Extent::None && !causes.is_empty())
                 || created.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
@@ -217,7 +226,8 @@ impl Round<'_> {
         }
 
         let cause = self.suspicion.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
-        let (count, first) = (repaired.len(), one_line(std::slice::from_ref(first)));
+        let count = repaired.len();
+        let first = one_line(std::slice::from_ref(first));
         let connections = if count == 1 { "connection" } else { "connections" };
         log::warn(format!("repaired {count} {connections} in {names}{cause}: {first}"));
     }

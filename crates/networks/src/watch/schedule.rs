@@ -71,7 +71,9 @@ impl Schedule {
         self.back_offs.retain(|_, (end, pause)| start < *end + *pause * 2 + BACK_OFF[1]);
         for kind in std::mem::take(&mut self.events).into_keys() {
             let pause = self.back_offs.remove(&kind).map_or(BACK_OFF[0], |(_, pause)| longest.min(pause * 2));
-            self.back_offs.extend((has_repaired == Some(false)).then_some((kind, (now, pause))));
+            if has_repaired == Some(false) {
+                self.back_offs.insert(kind, (now, pause));
+            }
         }
         if has_repaired == Some(true) {
             self.not_before = start + PAUSE_AFTER_REPAIR;
