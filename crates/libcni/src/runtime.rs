@@ -207,12 +207,9 @@ impl Runtime {
     /// If the directory cannot be created, or another command has the lock for too long.
     pub fn lock_configurations(&self) -> Result<File, Error> {
         let directory = &self.config_dir;
-        let failed = |what: &str, error: &io::Error| {
-            Error::new(Code::Io, format!("cannot {what} {}: {error}", directory.display()))
-        };
-        fs::create_dir_all(directory).map_err(|error| failed("create", &error))?;
-        let file = File::open(directory).map_err(|error| failed("open", &error))?;
-        lock_file(&file).map_err(|error| failed("lock", &error))?;
+        fs::create_dir_all(directory).map_err(|error| Error::io("create", directory, error))?;
+        let file = File::open(directory).map_err(|error| Error::io("open", directory, error))?;
+        lock_file(&file).map_err(|error| Error::io("lock", directory, error))?;
         Ok(file)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use cni::{Code, Error};
+use cni::Error;
 use serde::Deserialize;
 use serde_json::Value;
 use system::text;
@@ -40,7 +40,7 @@ impl CreateSettings {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
                 Ok(Self::default())
             }
-            Err(error) => Err(Error::new(Code::Io, format!("cannot read {FILE}: {error}"))),
+            Err(error) => Err(Error::io("read", FILE, error)),
         }
     }
 

@@ -10,6 +10,7 @@ use libcni::cache::Attachment;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use serde::{Serialize, Serializer};
+use system::message::short_list;
 
 use crate::cluster::agent;
 
@@ -181,9 +182,7 @@ fn serialize_ports<S: Serializer>(ports: &[Redirection], serializer: S) -> Resul
 
 /// The host's ports for a sentence.
 pub(crate) fn list(ports: &[Redirection]) -> String {
-    let names = names(ports);
-    let (first, rest) = names.split_at(names.len().min(PORTS_IN_TEXT));
-    if rest.is_empty() { first.join(", ") } else { format!("{} and {} more", first.join(", "), rest.len()) }
+    short_list(names(ports), PORTS_IN_TEXT)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ mod unknown;
 
 use std::collections::BTreeSet;
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
@@ -171,8 +171,7 @@ fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_u
 }
 
 fn delete_file(NetworkConfig { file, .. }: &NetworkConfig) -> Result<(), Error> {
-    system::file::remove(file)
-        .map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", file.display())))
+    system::file::remove(file).map_err(|error| Error::io("delete", file, error))
 }
 
 /// Checks that no container is connected to a network.

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::container;
@@ -202,9 +202,7 @@ fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
 /// Deletes a file, or a directory with its content.
 fn delete_path(path: &Path) -> Result<(), Error> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Error::new(Code::Io, format!("cannot delete {}: {error}", path.display())))
-        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     }
 }

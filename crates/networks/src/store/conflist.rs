@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cni::{Code, Error};
+use cni::Error;
 use libcni::configuration::first_file;
 use system::file::{self, Access, Durability};
 
@@ -38,5 +38,5 @@ pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
     let temporary = path.with_file_name("zz-cnm.new");
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)
-        .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))
+        .map_err(|error| Error::io("write", path, error))
 }

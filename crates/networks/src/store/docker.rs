@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cni::{Code, Error};
+use cni::Error;
 use ipnet::IpNet;
 use libcni::configuration::{Directory, NetworkConfig};
 use libcni::id::short_id;
@@ -136,7 +136,7 @@ pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Re
 /// # Errors
 /// If it is not valid.
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
-    let invalid = |reason: String| Error::new(Code::Io, format!("cannot read {}: {reason}", file.display()));
+    let invalid = |reason: String| Error::io("read", file, reason);
     match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(invalid(error.to_string())),
@@ -149,12 +149,12 @@ pub fn write(path: &Path, document: &Value) -> Result<(), Error> {
     // Two processes may write files of different networks at the same time.
     let temporary = path.with_extension("new");
     file::replace(path, &temporary, document.to_string().as_bytes(), Access::Public, Durability::Synced)
-        .map_err(|error| Error::new(Code::Io, format!("cannot write {}: {error}", path.display())))
+        .map_err(|error| Error::io("write", path, error))
 }
 
 /// Deletes a file, if it exists.
 pub fn delete(path: &Path) -> Result<(), Error> {
-    file::remove(path).map_err(|error| Error::new(Code::Io, format!("cannot delete {}: {error}", path.display())))
+    file::remove(path).map_err(|error| Error::io("delete", path, error))
 }
 
 /// The container ids of the placeholders for containers that Docker may be starting or stopping.

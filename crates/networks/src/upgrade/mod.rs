@@ -251,5 +251,5 @@ fn subnets_of(networks: &[NetworkConfig]) -> Vec<Subnet> {
 fn write(path: &str, text: &str) -> Result<(), Error> {
     let temporary = format!("{path}.new");
     file::replace(path.as_ref(), temporary.as_ref(), text.as_bytes(), Access::Public, Durability::Synced)
-        .map_err(|error| Error::new(Code::Io, format!("cannot write {path}: {error}")))
+        .map_err(|error| Error::io("write", path, error))
 }
