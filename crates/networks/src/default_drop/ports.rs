@@ -1,12 +1,14 @@
 //! Says which published ports cnm opens in firewalls that drop by default.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use agent_protocol::Request;
 use agent_protocol::status::Status;
 use cni::Error;
 use firewall_settings::FILE;
-use libcni::cache::Attachment;
+use libcni::cache::{Attachment, Cache};
+use libcni::runtime::state_directory;
 use model::{Family, Protocol, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use serde::{Serialize, Serializer};
@@ -33,6 +35,9 @@ pub struct DefaultDropChain {
     /// The published ports that only the rules of the chain accept.
     #[serde(serialize_with = "serialize_ports")]
     pub closed: Vec<Redirection>,
+    /// The open ports that `acceptPublishedPorts` can close. The key has no effect on Kubernetes' pod network.
+    #[serde(skip)]
+    closable: Vec<Redirection>,
 }
 
 /// The chains that drop by default, except firewalld's and those to which cnm adds no rules.
@@ -46,6 +51,7 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
         return Ok(Vec::new());
     }
     let ports = forwarded_ports(&mut firewall)?;
+    let pod_addresses = read_pod_addresses();
 
     let mut chains = Vec::new();
     for families in by_family.chunk_by(|one, next| one.name == next.name) {
@@ -59,6 +65,9 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
             let Some(rules) = families.iter().find(|rules| rules.family == Family::of(address)) else { continue };
             if rules.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
                 chain.open.push(port.clone());
+                if !pod_addresses.contains(&address) {
+                    chain.closable.push(port.clone());
+                }
             } else {
                 chain.closed.push(port.clone());
             }
@@ -66,6 +75,12 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
         chains.push(chain);
     }
     Ok(chains)
+}
+
+/// Returns the addresses of this node's Kubernetes pods. Empty if the saved results cannot be read.
+fn read_pod_addresses() -> BTreeSet<IpAddr> {
+    let saved = Cache::new(state_directory()).read_network(pod_routes::NETWORK).unwrap_or_default();
+    saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
 /// The published ports whose packets the host forwards. For an ingress port without a container on this host, the
@@ -161,8 +176,11 @@ impl DefaultDropChain {
         if !self.open.is_empty() {
             let open = list(&self.open);
             text += &format!("  published ports that are open unless one of its rules refuses the client: {open}\n");
+        }
+        if !self.closable.is_empty() {
+            let ports = if self.closable == self.open { "them".to_owned() } else { list(&self.closable) };
             text += &format!(
-                "  to keep them closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's plugin \
+                "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's plugin \
                  firewall, which has precedence\n"
             );
         }
@@ -188,6 +206,19 @@ pub(crate) fn list(ports: &[Redirection]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_to_close_ports_leaves_out_the_ports_of_pods() {
+        let port = |port| Redirection { protocol: Protocol::Tcp, port, host: None, target: ([10, 0, 0, 2].into(), 80) };
+        let mut chain = DefaultDropChain { open: vec![port(80), port(81)], ..DefaultDropChain::default() };
+        assert!(!chain.describe().contains("acceptPublishedPorts"));
+
+        chain.closable.push(port(80));
+        assert!(chain.describe().contains("to keep 80/tcp closed"));
+
+        chain.closable.push(port(81));
+        assert!(chain.describe().contains("to keep them closed"));
+    }
 
     #[test]
     fn ufw_gets_the_containers_ports_and_ranges_of_them() {
