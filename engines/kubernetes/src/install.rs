@@ -1,6 +1,7 @@
 //! Copies the plugins of the pod network from the image to the node.
 
 use std::path::Path;
+use std::time::SystemTime;
 use std::{fs, io};
 
 use anyhow::Context;
@@ -22,18 +23,22 @@ pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     system::file::remove(&temporary)?;
     system::file::remove(&target.join(".cnm-link"))?;
 
+    // A driver runs `host-local` in its own process only if both files have the same size and modification time.
+    let modified = SystemTime::now();
     for (binary, names) in BINARIES {
         for name in names {
-            copy_atomically(&source.join(binary), &temporary, &target.join(name))
+            copy_atomically(&source.join(binary), &temporary, &target.join(name), modified)
                 .with_context(|| format!("install {name} in {}", target.display()))?;
         }
     }
     Ok(())
 }
 
-fn copy_atomically(source: &Path, temporary: &Path, target: &Path) -> io::Result<()> {
+fn copy_atomically(source: &Path, temporary: &Path, target: &Path, modified: SystemTime) -> io::Result<()> {
     fs::copy(source, temporary)?;
-    fs::File::open(temporary)?.sync_all()?;
+    let copy = fs::File::open(temporary)?;
+    copy.set_modified(modified)?;
+    copy.sync_all()?;
     fs::rename(temporary, target)
 }
 
@@ -56,6 +61,8 @@ mod tests {
         let read = |name| fs::read_to_string(node.path().join(name)).unwrap();
         assert_eq!(["bridge", "portmap", "cnm"].map(read), ["old", "cnm-plugins", "cnm"]);
         assert_eq!(fs::read_dir(node.path()).unwrap().count(), 9);
+        let identity = |name| system::file::copy_identity(&fs::metadata(node.path().join(name)).unwrap());
+        assert_eq!(identity("ptp"), identity("host-local"));
     }
 
     #[test]

@@ -79,7 +79,7 @@ struct Reporter {
 impl Reporter {
     fn report(&mut self, problems: Vec<Problem>) -> anyhow::Result<()> {
         for problem in &problems {
-            if !self.logged_problems.iter().any(|logged| logged.msg == problem.msg) {
+            if !self.logged_problems.contains(problem) {
                 log::warn(problem);
             }
         }
