@@ -146,7 +146,9 @@ impl Config {
         let mut seeds = Vec::new();
         let mut mistakes = Vec::new();
         let listed_seeds = Strings::split(file.seeds);
-        if contains_token(&listed_seeds.join(",")) {
+        // A host may be named like the prefix of a token, so a list of valid seeds is never taken for a token.
+        let has_invalid_seed = listed_seeds.iter().any(|seed| parse_seed(seed, port).is_err());
+        if has_invalid_seed && contains_token(&listed_seeds.join(",")) {
             mistakes.push(format!("seeds: {MISPLACED_TOKEN}"));
         }
         for seed in listed_seeds {
