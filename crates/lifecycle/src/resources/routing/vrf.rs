@@ -143,7 +143,7 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
     // On-link routes first: the kernel refuses a gateway that it has no route to.
     routes.sort_by_key(|route| route.gateway.is_some());
     addresses.retain(|address| address.addr().is_ipv6());
-    Ok((addresses.into_iter().map(|address| Address::without_dad(address)).collect(), routes))
+    Ok((addresses.into_iter().map(Address::without_dad).collect(), routes))
 }
 
 /// Checks that the link is a port of the VRF. Addresses and routes are checked by the plugin that has created them.
