@@ -154,10 +154,13 @@ impl Locator {
         mut endpoint: Endpoint,
     ) -> Result<Endpoint, KernelError> {
         let id = veth.parent_netns;
-        (endpoint.link_state, endpoint.netns_id, endpoint.is_in_use) = (state_of_veth(&veth, attachment), id, true);
+        endpoint.link_state = state_of_veth(&veth, attachment);
+        endpoint.netns_id = id;
+        endpoint.is_in_use = true;
         if !(kernel.has_sandbox() && id.is_some() && kernel.sandbox_id()? == id) {
             if let Some(path) = self.find_by_id(id) {
-                (endpoint.netns_state, endpoint.netns) = (NetnsState::Exists, path.to_owned());
+                endpoint.netns_state = NetnsState::Exists;
+                endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
                 endpoint.forget_netns();
                 endpoint.is_in_use = id.is_none_or(|id| self.is_live(kernel, id));
@@ -212,7 +215,8 @@ impl Locator {
 
 impl Endpoint {
     fn forget_netns(&mut self) {
-        (self.netns_state, self.is_in_use) = (NetnsState::Deleted, false);
+        self.netns_state = NetnsState::Deleted;
+        self.is_in_use = false;
         if linux::named_netns::is_namespace(Path::new(&self.netns)) {
             self.netns.clear();
         }

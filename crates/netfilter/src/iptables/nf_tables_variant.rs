@@ -186,7 +186,8 @@ impl<'a> Parser<'a> {
     }
 
     fn load(&mut self, register: Option<&[u8]>, selector: Option<Selector>) -> Option<()> {
-        (self.loaded, self.mask) = (selector, None);
+        self.loaded = selector;
+        self.mask = None;
         (selector.is_some() && register.map(be32) == Some(FIRST_REGISTER)).then_some(())
     }
 

@@ -55,7 +55,8 @@ impl Schedule {
     /// Returns the periodic check that is due.
     pub(super) fn begin_round(&mut self, now: Instant) -> Extent {
         if now >= self.next_full {
-            (self.next_sample, self.next_full) = (now + SAMPLE_INTERVAL, now + FULL_INTERVAL);
+            self.next_sample = now + SAMPLE_INTERVAL;
+            self.next_full = now + FULL_INTERVAL;
             Extent::All
         } else if now >= self.next_sample {
             self.next_sample = now + SAMPLE_INTERVAL;
