@@ -33,8 +33,10 @@ fn an_allocation_has_the_names_and_the_id_that_nomad_shows() {
 fn an_allocation_keeps_all_its_names_through_a_repair() {
     let host = TestHost::new();
     host.cnm("network create --subnet 10.80.0.0/24 net");
-    let sandbox = host.sandbox("task");
-    host.cnm(&format!("connect net task --id {ID} --args {}", nomad_args()));
+    // `cnm connect` would pass a readable sandbox name as `K8S_POD_NAME`, which replaces the job's names.
+    let sandbox = host.sandbox("e65974a0ea51");
+    host.cnm(&format!("connect net /proc/self/root/run/netns/e65974a0ea51 --id {ID} --args {}", nomad_args()));
+    assert_eq!(sandbox.resolve([127, 0, 0, 11].into(), "shop"), Ok(vec![[10, 80, 0, 2].into()]));
 
     sandbox.run("nft flush ruleset");
     host.cnm("repair");
