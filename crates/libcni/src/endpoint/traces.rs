@@ -105,7 +105,10 @@ impl<'a> Traces<'a> {
         endpoint.is_in_use = !is_process && !self.had_veth;
         match saved.map(|saved| saved.links.iter().any(|link| link.name == self.attachment.ifname)) {
             Some(false) => {}
-            Some(true) if !is_process => (endpoint.netns, endpoint.is_in_use) = (String::new(), false),
+            Some(true) if !is_process => {
+                endpoint.netns = String::new();
+                endpoint.is_in_use = false;
+            }
             Some(true) | None => endpoint.forget_netns(),
         }
         endpoint
