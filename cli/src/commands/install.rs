@@ -35,7 +35,10 @@ const COMPLETIONS: [(Shell, &str); 3] = [
 /// The binary of each container runtime, and the commands that create a first network for that runtime.
 const FIRST_NETWORK: [(&str, &str); 3] = [
     ("docker", "docker network create -d cnm-overlay --ipam-driver cnm-overlay --subnet 10.94.0.0/16 NAME"),
-    ("podman", "podman network create -d overlay NAME (podman 4 with CNI: cnm network create NAME)"),
+    (
+        "podman",
+        "podman network create -d cnm-bridge NAME, or -d overlay in a cluster (podman 4 with CNI: cnm network create NAME)",
+    ),
     ("nerdctl", "cnm network create NAME, then nerdctl run --network NAME IMAGE"),
 ];
 

@@ -259,8 +259,13 @@ pub fn join_errors(errors: &[Error]) -> Error {
 
 /// Whether DEL has only refused the same invalid configuration as ADD. The plugin then has nothing to undo.
 fn repeats_refusal(add_error: &Error, del_error: &Error) -> bool {
-    matches!(add_error.code, Code::InvalidConfig | Code::Decoding | Code::IncompatibleVersion | Code::UnsupportedField)
-        && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
+    // A misspelt IPAM type has the generic code 999, as in the reference plugins.
+    let is_refusal = add_error.msg.contains("failed to find plugin")
+        || matches!(
+            add_error.code,
+            Code::InvalidConfig | Code::Decoding | Code::IncompatibleVersion | Code::UnsupportedField
+        );
+    is_refusal && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
 }
 
 /// Adds the errors of DEL to the details of the error of ADD.

@@ -36,8 +36,9 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
             ));
         }
         // The network may be one of the engine's own networks, which cnm does not list.
-        if let Some(engine) = engine_command(sandbox) {
-            error.details = format!("{}. {}", missing.details, engine_advice(engine, selector, command));
+        if !is_sandbox_known && let Some(engine) = engine_command(sandbox) {
+            let details = format!("{}. {}", missing.details, engine_advice(engine, selector, command));
+            return missing.with_details(details);
         }
         return error;
     }

@@ -31,6 +31,11 @@ fn a_container_of_an_engine_gets_the_engines_command() {
     for line in ["connect net unknown", "disconnect net unknown"] {
         host.assert_refuses(line, &format!("`docker network {line}` or `podman network {line}`"));
     }
+    host.assert_refuses("check missing shop", "there is no network missing");
+
+    let _same_name_as_container = host.sandbox("shop");
+    assert!(!host.cnm_error("connect missing shop").contains("docker"));
+    host.assert_refuses("connect mail shop", "`cnm network create mail` creates it");
 }
 
 #[test]
@@ -69,7 +74,10 @@ fn a_wrong_value_is_not_reported_as_a_failure_to_undo() {
     let host = TestHost::new();
     let _web = host.sandbox("web");
     let bridge = json!({"type": "bridge", "mtu": "large"});
-    for (plugin, key) in [(&bridge, "mtu"), (&json!({"type": "macvlan", "mode": "wrong"}), "mode")] {
+    let misspelt_ipam = json!({"type": "bridge", "ipam": {"type": "hostlocal"}});
+    for (plugin, key) in
+        [(&bridge, "mtu"), (&misspelt_ipam, "hostlocal"), (&json!({"type": "macvlan", "mode": "wrong"}), "mode")]
+    {
         host.add_network("net", "1.0.0", json!([plugin]));
         let error = host.cnm_error("connect net web");
         assert!(error.contains(key) && !error.contains("undoing"), "{error}");
