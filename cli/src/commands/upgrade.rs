@@ -62,7 +62,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
     let chains = default_drop_chains().map_err(warn).unwrap_or_default();
-    let has_published_ports = chains.iter().any(|chain| !chain.open.is_empty() || !chain.closed.is_empty());
+    let has_published_ports = chains.iter().any(|chain| chain.has_ports());
     let is_brief = caller == Caller::Install
         && !has_published_ports
         && runtime.attachments().is_ok_and(|attachments| attachments.is_empty());
@@ -79,7 +79,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     }
 
     // A change of the firewall setting is always reported, because it also affects stopped containers.
-    text.push_str(&firewall.describe(if is_brief { &[] } else { &chains }));
+    text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);
     }

@@ -26,6 +26,8 @@ use crate::status::Status;
 
 /// The agent's configuration, unless `--config` names another file.
 pub const CONFIG_FILE: &str = "/etc/overlay-agent.toml";
+/// The advice for a host that has no [`CONFIG_FILE`] and no running agent.
+pub const NO_CLUSTER_ADVICE: &str = "this host is not in a cluster: run `cnm cluster init` on the first host, or `cnm cluster join TOKEN` on the others";
 /// The default UDP port of the agents. It is not 7946, because Docker Swarm's gossip uses that port.
 pub const AGENT_PORT: u16 = 4794;
 /// The UDP port that IANA has assigned to VXLAN.

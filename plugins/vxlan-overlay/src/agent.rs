@@ -232,8 +232,7 @@ pub(crate) fn advise_cluster_setup(request: &Request, context: &Context<'_>, mut
 
     let agent_config = (context.read_file)(Path::new(CONFIG_FILE));
     if agent_config.is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound) {
-        error.msg += "; this host is not in a cluster: run `cnm cluster init` on the first host, \
-                      or `cnm cluster join TOKEN` on the others";
+        error.msg = format!("{}; {}", error.msg, agent_protocol::NO_CLUSTER_ADVICE);
         error.details = format!(
             "{CONFIG_FILE} does not exist; if the agent uses another configuration file, run: \
              systemctl start overlay-agent"

@@ -85,10 +85,7 @@ pub fn missing_cluster_advice() -> Option<&'static str> {
     if Path::new(CONFIG_FILE).exists() || agent::ask::<IgnoredAny>(&Request::Status {}).is_ok() {
         return None;
     }
-    Some(
-        "this host is not in a cluster: run `cnm cluster init` on the first host, or `cnm cluster join TOKEN` on the \
-         others",
-    )
+    Some(agent_protocol::NO_CLUSTER_ADVICE)
 }
 
 /// Warns if a new network is an overlay that needs `overlay-agent`, but this host is not in a cluster.
