@@ -67,7 +67,7 @@ impl Filter {
 
     fn matches(&self, network: &NetworkConfig, usage: Usage) -> bool {
         match self {
-            // Also match the plugin's name, which can differ from Docker's driver name: `none` for `null`.
+            // Match both Docker's driver name and the plugin's name, which can differ: `null` and `none`.
             Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
             Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),

@@ -175,7 +175,7 @@ impl OldDaemon {
         } else {
             kind == DaemonKind::Resolver
         };
-        // Also check that the new binary is cnm's, because another project may have installed a file at the same path.
+        // Check that the new binary is cnm's, because another project may have installed a file at the same path.
         let is_replaceable =
             has_same_binary && is_on_host && process.shares_namespace("pid") && is_own_daemon(&program);
         is_replaceable.then_some(Self { kind, process, program })

@@ -94,7 +94,7 @@ pub const MAX_ALTERNATIVE_NAME: usize = 127;
 /// 15 bytes.
 ///
 /// # Errors
-/// The same as for [`link_name`].
+/// If the value is neither a valid interface name nor a valid alternative name.
 pub fn any_link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     match conf.text(key)? {
         Some(name)

@@ -41,7 +41,7 @@ impl Liveness {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
-                // Also ping the host's WireGuard address and its gateways in the overlays: its underlay address may
+                // Ping the host's WireGuard address and its gateways in the overlays: its underlay address may
                 // have changed or be behind NAT, and a firewall may pass only the UDP ports.
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();

@@ -7,7 +7,7 @@ use crate::{dual_stack_network, ipv4_network, nat_network};
 /// Disables br_netfilter's iptables calls for bridged frames.
 ///
 /// With these calls, the first packet of a connection passes the NAT hooks while it is bridged to the VLAN's gateway.
-/// Then the kernel does not masquerade the connection when it is routed. It is the same with the reference plugins.
+/// The kernel decides about NAT only once, so the routed connection is not masqueraded, as with the reference plugins.
 pub(crate) fn disable_bridge_nf_call_iptables(host: &Host) {
     for family in ["iptables", "ip6tables"] {
         let key = format!("net/bridge/bridge-nf-call-{family}");

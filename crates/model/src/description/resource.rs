@@ -54,6 +54,7 @@ pub enum SharedResource {
         /// The address that the link must have.
         address: Address,
         /// Whether to replace another address of the same family on the link. Otherwise such an address is an error.
+        /// For IPv6, only an address with an overlapping subnet counts.
         force: bool,
     },
     /// A link must be up.

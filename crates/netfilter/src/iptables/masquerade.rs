@@ -68,7 +68,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
     let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
-        // Also delete the jumps from other programs' chains, which would prevent the deletion of the chain.
+        // Delete the jumps from other programs' chains, which would prevent the deletion of the chain.
         to_delete.extend(remaining_jumps);
     }
 

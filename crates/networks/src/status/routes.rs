@@ -81,7 +81,7 @@ impl HostRouting {
         for routed in self.routed_addresses(attachment, &result) {
             // Skip the host's own packets if the device is in a VRF: they do not use the VRF's routing table.
             if routed.device.master == 0 {
-                // Also test with the gateway as the source, because a policy rule `from SUBNET` matches the gateway's
+                // Look up the route from the gateway address: a policy rule `from SUBNET` matches the gateway's
                 // packets, too.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) = self.examine_inbound(&routed, Packet { to: routed.address.addr(), from })? {
