@@ -18,7 +18,8 @@ use crate::store::{self, engine_containers::engine_command};
 /// object, or the network's file is invalid. The error keeps its code.
 pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error: Error) -> Error {
     let Selector { network, sandbox, .. } = selector;
-    let is_sandbox_known = is_known_sandbox(runtime, sandbox);
+    let is_sandbox_known =
+        is_known_sandbox(runtime, sandbox) || selector.id.as_deref().is_some_and(|id| is_known_sandbox(runtime, id));
 
     if let Err(missing) = store::network(runtime, network)
         && !runtime.cache.has_attachment_to(network)
