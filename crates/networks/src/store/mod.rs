@@ -100,7 +100,7 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
         return Err(Error::config(msg).with_details(advice));
     }
     if let Some(engine) = engine_containers::engine_command(argument) {
-        let advice = format!("{argument} is a {engine} container, but this argument must be a network; {advice}");
+        let advice = format!("{argument} is a {engine} container, but this argument must be a network; {LIST_ADVICE}");
         return Err(Error::config(msg).with_details(advice));
     }
     Err(Error::config(msg).with_details(match most_similar(argument, &names) {

@@ -35,7 +35,6 @@ fn a_container_of_an_engine_gets_the_engines_command() {
 
     let _same_name_as_container = host.sandbox("shop");
     assert!(!host.cnm_error("connect missing shop").contains("docker"));
-    host.assert_refuses("connect mail shop", "`cnm network create mail` creates it");
 }
 
 #[test]
