@@ -53,7 +53,7 @@ fn a_container_is_a_machine_of_the_lan() {
     let one = site.host.sandbox("one");
     let result = site.host.call("ADD", &network, &one).args("IgnoreUnknown=1;K8S_POD_NAME=web").run().result();
     let address = result.ip().to_string();
-    assert!(address.starts_with("10.1.2.10"), "{address}");
+    assert!((100..=110).any(|number| address == format!("10.1.2.{number}")), "{address}");
     assert_eq!(result["routes"], json!([{ "dst": "0.0.0.0/0", "gw": "10.1.2.1", "priority": 7 }]));
     site.lan.station.assert_reaches(&address);
     one.assert_reaches("198.51.100.2");
