@@ -241,7 +241,11 @@ fn daemons_run_after_a_removal_and_an_installation_and_a_purge_says_what_stays()
     systemd.run("dpkg --remove cnm");
     systemd.run("install /bin/false /usr/local/bin/overlay-agent");
     let installed = systemd.try_run(&format!("dpkg --install {PACKAGE}"));
-    assert!(installed.error_text().contains("/usr/local/bin/overlay-agent of another"), "{}", installed.error_text());
+    assert!(
+        installed.error_text().contains("/usr/local/bin/overlay-agent is from another"),
+        "{}",
+        installed.error_text()
+    );
     assert_eq!(systemd.run("systemctl is-active overlay-agent cnm-repair cnm-overlay.socket"), "active\n".repeat(3));
 
     let printed = systemd.run("dpkg --purge cnm");
