@@ -1,10 +1,12 @@
-//! The key `acceptPublishedPorts`, whose current value holds for running containers, too.
+//! Applies the current value of a network's `acceptPublishedPorts` to its running containers.
 //!
-//! A network has one value in the kernel. So CHECK and REPAIR must not pass the values that were saved with each
-//! container: the oldest container would undo a change.
+//! The kernel has one set of accept rules per network. If CHECK and REPAIR got the value that was saved with each
+//! container, repairing an old container would undo a later change of the key.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use cni::json::{Json, Node};
 use model::ACCEPT_PUBLISHED_PORTS;
@@ -13,18 +15,22 @@ use crate::cache::Cache;
 use crate::configuration::{Directory, NetworkConfig, read_directory};
 use crate::plugin_kind::PluginKind;
 
-/// The value of the key in a network. `None` if it is not set.
+/// Has a file for each network whose `acceptPublishedPorts` was changed while containers ran. The file holds the last
+/// applied value, which stays in force if the network's file becomes unreadable.
+pub const APPLIED_VALUES: &str = "/run/cnm-published-ports";
+
+/// Returns a network's `acceptPublishedPorts`, or `None` if the key is not set.
 pub fn setting_of(network: &NetworkConfig) -> Option<Json> {
     let firewall = network.plugin(PluginKind::Firewall)?;
     Some(Node::root(&firewall.conf).get(ACCEPT_PUBLISHED_PORTS).ok()??.value().clone())
 }
 
-/// Whether the value in a configuration is the network's current one.
+/// Whether a value of `acceptPublishedPorts` is known to be the network's current value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certainty {
-    /// It is from the network's file.
+    /// The value was just read from the network's file.
     Current,
-    /// It is a saved value, because the network's file is missing, invalid or elsewhere.
+    /// The value was saved earlier. The network's file is missing, invalid or in another directory.
     MayBeOutdated,
 }
 
@@ -33,26 +39,30 @@ pub enum Certainty {
 pub(crate) struct CurrentNetworks {
     files: Option<Directory>,
     /// The configurations in the saved results of each network, the newest first.
-    saved: HashMap<String, Vec<NetworkConfig>>,
+    saved: HashMap<String, Vec<SavedConfig>>,
+}
+
+/// The configuration with which a container was connected.
+#[derive(Debug)]
+struct SavedConfig {
+    network: NetworkConfig,
+    saved_at: Option<SystemTime>,
 }
 
 impl CurrentNetworks {
-    /// Gives a saved configuration the value in the network's file. Without a file in `directory`, as with nerdctl and
-    /// Nomad, it is the value of the network's newest container.
+    /// Copies `acceptPublishedPorts` from the network's file into a saved configuration. Uses the last known value if
+    /// `directory` has no valid file for the network, as with nerdctl and Nomad.
     pub(crate) fn update(&mut self, network: &mut NetworkConfig, directory: &Path, cache: &Cache) -> Certainty {
         let Some(firewall) = network.plugins.iter().position(|plugin| plugin.kind() == PluginKind::Firewall) else {
             return Certainty::Current;
         };
         let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());
-        let mut current = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
-        let certainty = if current.is_some() { Certainty::Current } else { Certainty::MayBeOutdated };
-        if current.is_none() {
-            let saved = self.saved.entry(network.name.clone());
-            let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
-            current = saved.iter().find(|other| is_same_network(other, network));
-        }
+        let file = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
+        let (value, certainty) = match file {
+            Some(file) => (setting_of(file), Certainty::Current),
+            None => (self.last_known_value(network, directory, cache), Certainty::MayBeOutdated),
+        };
 
-        let value = setting_of(current.unwrap_or(network));
         let conf = &mut network.plugins[firewall].conf;
         match value {
             Some(value) => conf.set(ACCEPT_PUBLISHED_PORTS, value),
@@ -60,14 +70,60 @@ impl CurrentNetworks {
         }
         certainty
     }
+
+    /// Returns the value of the network's newest container, unless a repair has applied another value since then.
+    fn last_known_value(&mut self, network: &NetworkConfig, directory: &Path, cache: &Cache) -> Option<Json> {
+        let saved = self.saved.entry(network.name.clone());
+        let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
+        let Some(newest) = saved.iter().find(|saved| is_same_network(&saved.network, network)) else {
+            return setting_of(network);
+        };
+
+        let record = record_path(network);
+        let applied_at = fs::metadata(&record).and_then(|metadata| metadata.modified()).ok();
+        if applied_at <= newest.saved_at {
+            return setting_of(&newest.network);
+        }
+        // A damaged record keeps the ports closed.
+        match fs::read_to_string(&record).unwrap_or_default().trim() {
+            "null" => None,
+            text => Some(Json::Bool(text == "true")),
+        }
+    }
 }
 
-/// The configurations in the saved results of a network, the newest first.
-fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<NetworkConfig> {
+/// Records the network's `acceptPublishedPorts` in [`APPLIED_VALUES`]. Creates no file as long as the value equals
+/// `saved_value`, with which a container was connected.
+pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
+    let value = setting_of(network);
+    let record = record_path(network);
+    if value.as_ref() == saved_value && !record.exists() {
+        return;
+    }
+    // Ignore errors: a full or read-only /run must not stop the repair.
+    let _ = fs::create_dir_all(APPLIED_VALUES);
+    let _ = fs::write(record, value.unwrap_or(Json::Null).pretty());
+}
+
+fn record_path(network: &NetworkConfig) -> PathBuf {
+    let name = format!("{}@{}", network.name, network.bridge_name().unwrap_or_default());
+    Path::new(APPLIED_VALUES).join(name.replace('/', "_"))
+}
+
+/// Returns the configurations in the saved results of a network, the newest first.
+fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<SavedConfig> {
     let mut attachments = cache.read_network(network).unwrap_or_default().attachments;
     attachments.sort_by_cached_key(|attachment| cache.saved_at(attachment));
+    attachments.reverse();
     attachments.dedup_by(|one, other| one.config == other.config);
-    attachments.iter().rev().filter_map(|one| NetworkConfig::from_saved(&one.config, directory).ok()).collect()
+
+    let mut configs = Vec::new();
+    for attachment in &attachments {
+        if let Ok(network) = NetworkConfig::from_saved(&attachment.config, directory) {
+            configs.push(SavedConfig { network, saved_at: cache.saved_at(attachment) });
+        }
+    }
+    configs
 }
 
 /// Whether two configurations describe one network. Networks of two runtimes may have the same name.

@@ -13,7 +13,7 @@ use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_kind::PluginKind;
-use crate::published_ports::Certainty;
+use crate::published_ports::{Certainty, record_applied_value, setting_of};
 use crate::runtime::Runtime;
 
 /// What is done with an attachment.
@@ -77,15 +77,12 @@ pub fn repair(
         return Ok(report);
     }
 
+    let saved_value = setting_of(&network);
     let certainty = runtime.update_published_ports(&mut network);
-    // Repair `firewall` before `portmap`, so that ports which must stay closed are never open in between.
-    let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
-    if let Some(portmap) = position(PluginKind::Portmap)
-        && let Some(firewall) = position(PluginKind::Firewall)
-        && portmap < firewall
-    {
-        network.plugins.swap(portmap, firewall);
+    if certainty == Certainty::Current && mode != RepairMode::DryRun {
+        record_applied_value(&network, saved_value.as_ref());
     }
+    put_firewall_before_portmap(&mut network);
 
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
@@ -93,7 +90,13 @@ pub fn repair(
     // Without a link, nothing proves that the PID in the namespace's path still belongs to the container.
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
+    let mut has_firewall_failed = false;
     for plugin in &network.plugins {
+        // Outdated accept rules would open a restored port.
+        if has_firewall_failed && plugin.kind() == PluginKind::Portmap {
+            continue;
+        }
+
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.name);
         // The driver of another project would call any IPAM plugin.
@@ -130,11 +133,25 @@ pub fn repair(
             }
             match repair_plugin(&chain, plugin, &request, difference) {
                 Ok(difference) => report.differences.extend(difference),
-                Err(error) => report.errors.push(error),
+                Err(error) => {
+                    has_firewall_failed |= is_own && plugin.kind() == PluginKind::Firewall;
+                    report.errors.push(error);
+                }
             }
         }
     }
     Ok(report)
+}
+
+/// Moves `firewall` before `portmap`, so that ports which must stay closed are never open during the repair.
+fn put_firewall_before_portmap(network: &mut NetworkConfig) {
+    let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
+    if let Some(portmap) = position(PluginKind::Portmap)
+        && let Some(firewall) = position(PluginKind::Firewall)
+        && portmap < firewall
+    {
+        network.plugins.swap(portmap, firewall);
+    }
 }
 
 /// Whether CHECK of the plugin `firewall` succeeds with `"acceptPublishedPorts": false`.

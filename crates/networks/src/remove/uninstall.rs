@@ -35,11 +35,12 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
     "/run/netns",
 ];
 /// The files and directories that only cnm uses, beside the locks and what [`membership::leave`] deletes.
-const OWN_STATE: [&str; 6] = [
+const OWN_STATE: [&str; 7] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
+    libcni::published_ports::APPLIED_VALUES,
     "/run/overlay-agent.drained",
     "/run/docker/plugins/cnm-overlay.sock",
 ];

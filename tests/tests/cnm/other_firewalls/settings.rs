@@ -116,6 +116,42 @@ fn a_typing_error_opens_no_port() {
 }
 
 #[test]
+fn the_last_applied_value_outlasts_a_broken_network_file_and_a_reload() {
+    for new_value in [None, Some(false)] {
+        let site = Site::new(Firewall::Iptables, json!({"acceptPublishedPorts": true}));
+        site.set_for_host(Some(false));
+        site.drop_by_policy();
+        let (_server, container) = site.start("one", 8080);
+        site.set_for_network(new_value);
+        site.host.cnm("repair");
+
+        site.host.write_file(NETWORK, "{");
+        for damage in ["true", "iptables -F FORWARD", "nft delete table inet cnm"] {
+            site.host.run(damage);
+            site.host.cnm("repair");
+            assert!(!site.is_open_to(BANNED), "{new_value:?}, {damage}: {}", site.rules());
+            container.assert_reaches(OUTSIDE[0]);
+        }
+    }
+}
+
+#[test]
+fn a_port_is_not_restored_while_outdated_accept_rules_cannot_be_corrected() {
+    let site = Site::new(Firewall::Iptables, json!({}));
+    site.drop_by_policy();
+    let _container = site.start("one", 8080);
+    site.host.run("iptables-save -f /run/open.rules");
+    site.set_for_host(Some(false));
+    site.host.cnm("repair");
+
+    site.host.write_file(SETTINGS, "{");
+    site.host.run("nft flush ruleset");
+    site.host.run("iptables-restore /run/open.rules");
+    site.host.assert_refuses("repair", SETTINGS);
+    assert!(!site.is_open_to(BANNED), "{}", site.rules());
+}
+
+#[test]
 fn isolation_returns_while_the_settings_are_invalid() {
     let site = Site::new(Firewall::Nftables, json!({}));
     site.set_key(0, "gatewayModeIPv4", "nat");
