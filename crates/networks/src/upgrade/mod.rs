@@ -181,14 +181,17 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     text += &ufw_commands(&ports);
 
     for network in networks.iter().filter(|network| is_unprotected(network) && setting_of(network).is_none()) {
-        text +=
-            &format!("network {} is nat-unprotected, and its addresses are closed now. To open them:\n", network.name);
-        text.extend(network.ip_subnets().iter().map(|subnet| format!("  ufw route allow to {subnet}\n")));
+        // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the allow-list protects.
+        text += &format!(
+            "network {} is nat-unprotected, and its addresses are closed now. To open a port of a container:\n  \
+             ufw route allow to ADDRESS port PORT proto tcp\n",
+            network.name
+        );
     }
     for network in networks.iter().filter(|network| opens_ports(network)) {
         text += &format!(
             "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides the allow-list once its containers are \
-             restarted; remove that key\n",
+             restarted or the firewall is reloaded; remove that key\n",
             network.name
         );
     }

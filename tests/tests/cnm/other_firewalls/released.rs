@@ -83,7 +83,7 @@ fn the_advice_spares_another_containers_allow_list_and_names_unprotected_network
     let _old = start_with(&site, "0.3.0");
     let text = site.host.cnm("upgrade");
     assert!(text.contains("allow to 10.80.0.2 port 80 proto tcp") && !text.contains("any port 80"), "{text}");
-    assert!(text.contains("allow to 10.80.0.0/24"), "{text}");
+    assert!(text.contains("web is nat-unprotected") && !text.contains("allow to 10.80.0.0/24"), "{text}");
 
     site.set_for_host(Some(true));
     let text = site.host.cnm("upgrade --from 0.3.0");
