@@ -18,10 +18,11 @@ mod sandbox_monitor;
 mod socket;
 #[cfg(test)]
 mod testing;
+pub mod tracer;
 mod upgrade;
 mod wire;
 
-pub use conntrack::IsOwnAddress;
+pub use conntrack::{Connection, Conntrack, IsOwnAddress};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
 pub use firewall::HostFirewall;
 pub use foreign::default_drop::{DefaultDropChain, UntouchedChain};

@@ -9,10 +9,10 @@ use nix::libc::ENOBUFS;
 
 use crate::foreign::forward_accept::UFW_CHAIN;
 use crate::foreign::other_tables::FIREWALLD;
-use crate::gateway_dns;
 use crate::nftables::definition::INET;
 use crate::notifications::NFTABLES_GROUP;
 use crate::wire::{Event, Hook, Nft, Notification};
+use crate::{gateway_dns, tracer};
 
 /// Strings that identify cnm's rules in other programs' tables, by the rule's comment, chain or target.
 const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
@@ -74,6 +74,7 @@ impl FirewallMonitor {
                     Some(notification) => {
                         if let Event::FilterChanged(chain) = &notification.event
                             && chain.has_hook(Hook::FORWARD)
+                            && !chain.table.starts_with(tracer::TABLE_PREFIX)
                         {
                             forward_chains.insert((chain.table.clone(), chain.name.clone()));
                         }
@@ -116,6 +117,7 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
     let is_own = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
+        _ if table.starts_with(tracer::TABLE_PREFIX) => None,
         Event::TableDeleted if table == INET.name => Some(FirewallDamage::TableDeleted),
         Event::TableDeleted if is_own => Some(FirewallDamage::RulesDeleted),
         Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. } if is_own => {

@@ -10,7 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
-use crate::conntrack::socket::{Conntrack, Flow};
+use crate::conntrack::socket::Flow;
+pub use crate::conntrack::socket::{Connection, Conntrack};
 use crate::nftables::ingress::targets::{IngressPorts, PortTargets};
 use crate::redirection::{HostPort, Redirection};
 

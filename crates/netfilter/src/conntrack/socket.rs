@@ -1,5 +1,7 @@
 //! Lists and deletes tracked connections over netlink (`linux/netfilter/nfnetlink_conntrack.h`).
 
+mod single;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -10,6 +12,7 @@ use model::{Family, KernelError, Protocol};
 use netlink::{self, Attributes, Batch, Message, flags};
 use system::trace::Trace;
 
+pub use self::single::Connection;
 use crate::errors::refused;
 use crate::socket::NetfilterSocket;
 use crate::wire::{be32, nfproto};
@@ -78,12 +81,13 @@ const fn header(family: Family) -> [u8; HEADER] {
 
 /// A conntrack socket in the network namespace of the thread that opened it.
 #[derive(Debug)]
-pub(crate) struct Conntrack {
+pub struct Conntrack {
     socket: NetfilterSocket,
 }
 
 impl Conntrack {
-    pub(crate) fn open() -> Result<Self, KernelError> {
+    /// Opens a socket.
+    pub fn open() -> Result<Self, KernelError> {
         let socket = NetfilterSocket::open();
         Ok(Self { socket: socket.map_err(|error| KernelError::io("open connection tracking", &error))? })
     }

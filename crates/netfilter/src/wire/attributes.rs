@@ -4,7 +4,9 @@
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 pub(crate) const NFTA_HOOK_HOOKNUM: u16 = 1;
 pub(crate) const NFTA_HOOK_PRIORITY: u16 = 2;
+pub(crate) const NFTA_HOOK_DEV: u16 = 3;
 pub(crate) const NFTA_TABLE_NAME: u16 = 1;
+pub(crate) const NFTA_TABLE_FLAGS: u16 = 2;
 pub(crate) const NFTA_TABLE_HANDLE: u16 = 4;
 pub(crate) const NFTA_TABLE_USERDATA: u16 = 6;
 pub(crate) const NFTA_CHAIN_TABLE: u16 = 1;
@@ -96,6 +98,7 @@ pub(crate) const NFTA_HASH_MODULUS: u16 = 4;
 pub(crate) const NFTA_HASH_SEED: u16 = 5;
 pub(crate) const NFTA_META_DREG: u16 = 1;
 pub(crate) const NFTA_META_KEY: u16 = 2;
+pub(crate) const NFTA_META_SREG: u16 = 3;
 pub(crate) const NFTA_CT_DREG: u16 = 1;
 pub(crate) const NFTA_CT_KEY: u16 = 2;
 pub(crate) const NFTA_CT_DIRECTION: u16 = 3;
@@ -114,16 +117,31 @@ pub(crate) const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
 pub(crate) const NFTA_TARGET_NAME: u16 = 1;
 pub(crate) const NFTA_TARGET_REV: u16 = 2;
 pub(crate) const NFTA_TARGET_INFO: u16 = 3;
+pub(crate) const NFTA_TRACE_TABLE: u16 = 1;
+pub(crate) const NFTA_TRACE_CHAIN: u16 = 2;
+pub(crate) const NFTA_TRACE_RULE_HANDLE: u16 = 3;
+pub(crate) const NFTA_TRACE_VERDICT: u16 = 5;
+pub(crate) const NFTA_TRACE_ID: u16 = 6;
+pub(crate) const NFTA_TRACE_NETWORK_HEADER: u16 = 8;
+pub(crate) const NFTA_TRACE_TRANSPORT_HEADER: u16 = 9;
+pub(crate) const NFTA_TRACE_IIF: u16 = 10;
+pub(crate) const NFTA_TRACE_OIF: u16 = 12;
+pub(crate) const NFTA_TRACE_MARK: u16 = 14;
+pub(crate) const NFTA_TRACE_POLICY: u16 = 16;
 pub(crate) const NFTA_GEN_ID: u16 = 1;
 pub(crate) const NFTA_GEN_PROC_NAME: u16 = 3;
 
 // Values of attributes.
 pub(crate) const NF_DROP: u32 = 0;
 pub(crate) const NF_ACCEPT: u32 = 1;
+pub(crate) const NF_STOLEN: u32 = 2;
+pub(crate) const NF_QUEUE: u32 = 3;
 pub(crate) const NFT_CMP_EQ: u32 = 0;
 pub(crate) const NFT_CMP_NEQ: u32 = 1;
 pub(crate) const NFT_CT_LABELS: u32 = 13;
+pub(crate) const NFT_META_NFTRACE: u32 = 12;
 pub(crate) const NFT_REG_VERDICT: u32 = 0;
+pub(crate) const NFT_TABLE_F_OWNER: u32 = 2;
 
 /// `linux/netfilter/nfnetlink.h`
 pub(crate) const NFNL_BATCH_GENID: u16 = 1;

@@ -135,6 +135,8 @@ pub(crate) enum Expression {
     Immediate(Vec<u8>),
     /// Adds the labels in the first register to the connection.
     SetLabels,
+    /// `meta nftrace set`, with the value in the first register.
+    SetTrace,
     Verdict(Verdict),
     Masquerade,
     /// `masquerade fully-random`.
@@ -175,7 +177,7 @@ impl Expression {
 
     pub(super) const fn name(&self) -> &'static str {
         match self {
-            Self::Load(Selector::Meta(_), _) => "meta",
+            Self::Load(Selector::Meta(_), _) | Self::SetTrace => "meta",
             Self::Load(Selector::Ct(_) | Selector::CtOriginal(_), _) | Self::SetLabels => "ct",
             Self::Load(Selector::Payload { .. }, _) | Self::SetPayload { .. } => "payload",
             Self::SocketTransparent => "socket",
@@ -320,6 +322,7 @@ impl Expression {
                 data.nest(NFTA_IMMEDIATE_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
             Self::SetLabels => numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
+            Self::SetTrace => numbers(&[(NFTA_META_KEY, NFT_META_NFTRACE), (NFTA_META_SREG, FIRST_REGISTER)]),
             Self::Verdict(verdict) => {
                 numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);
                 verdict.write(data, NFTA_IMMEDIATE_DATA);

@@ -49,7 +49,7 @@ pub(super) fn header(family: u8, resource: u16) -> [u8; HEADER] {
 }
 
 /// Length of [`header`].
-pub(super) const HEADER: usize = 4;
+pub(crate) const HEADER: usize = 4;
 
 /// Begins a message about a table or an object in it. The attribute for the table's name has the same number in all
 /// message types.

@@ -16,8 +16,10 @@ mod step;
 pub(crate) use expression::{
     Expression, FIRST_REGISTER, NETWORK_HEADER, Operator, Selector, TRANSPORT_HEADER, nfproto, register,
 };
+pub(crate) use message::HEADER;
 pub(crate) use notification::{Event, Notification};
-pub(crate) use object::{Hook, HookPoint, Table, TableFamily, Verdict};
+pub use object::HookPoint;
+pub(crate) use object::{Hook, Table, TableFamily, Verdict};
 pub(crate) use read::{
     ChainState, ListedChain, ListedRule, be32, expressions, may_accept_new, rule as read_rule, rule_handle, verdict,
 };

@@ -13,6 +13,7 @@ pub(crate) enum TableFamily {
     /// IPv4 and IPv6.
     Inet = 1,
     Ipv4 = 2,
+    Netdev = 5,
     Bridge = 7,
     Ipv6 = 10,
 }
@@ -34,6 +35,7 @@ impl fmt::Display for TableFamily {
             Self::Inet => "inet",
             Self::Ipv4 => "ip",
             Self::Ipv6 => "ip6",
+            Self::Netdev => "netdev",
             Self::Bridge => "bridge",
         })
     }
@@ -68,11 +70,16 @@ impl fmt::Display for Table {
 
 /// A point on the path of a packet at which netfilter calls base chains: `NF_INET_*`, or `NF_BR_*` for bridges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HookPoint {
+pub enum HookPoint {
+    /// A packet has arrived, and is not routed yet.
     Prerouting = 0,
+    /// The packet is for a local socket.
     Input = 1,
+    /// The packet is for another machine or container.
     Forward = 2,
+    /// A local socket has sent the packet.
     Output = 3,
+    /// The packet is about to leave.
     Postrouting = 4,
 }
 

@@ -16,6 +16,8 @@ pub(crate) const MAX_STEPS: usize = 128;
 pub(crate) enum Step {
     /// Creates a table with a comment. Succeeds if the table exists.
     AddTable(Table, &'static str),
+    /// Creates a table that the kernel deletes when the socket is closed. Needs Linux 5.12.
+    AddOwnedTable(Table),
     /// Deletes a table with everything in it.
     DeleteTable(Table),
     /// Creates a set or map. Succeeds if it exists with the same definition.
@@ -26,6 +28,8 @@ pub(crate) enum Step {
     FlushSet(Table, String),
     /// Creates a chain, which is a base chain if it has a hook. Fails if the chain exists.
     AddChain(Table, String, Option<Hook>),
+    /// Creates a base chain in the ingress hook of a device. The table must have the family `netdev`.
+    AddIngressChain { table: Table, name: String, device: String, priority: i32 },
     /// Creates a chain without a hook. Succeeds if the chain exists.
     EnsureChain(Table, String),
     /// Adds a rule at the end of a chain.
@@ -51,10 +55,11 @@ impl Step {
         const NEW: u16 = flags::CREATE | flags::EXCL;
         let (kind, flags, table) = match self {
             Self::AddTable(table, _) => (MessageType::NewTable, flags::CREATE, *table),
+            Self::AddOwnedTable(table) => (MessageType::NewTable, flags::CREATE, *table),
             Self::DeleteTable(table) => (MessageType::DelTable, 0, *table),
             Self::AddSet(set) => (MessageType::NewSet, flags::CREATE, set.table),
             Self::DeleteSet(table, _) => (MessageType::DelSet, 0, *table),
-            Self::AddChain(table, ..) => (MessageType::NewChain, NEW, *table),
+            Self::AddChain(table, ..) | Self::AddIngressChain { table, .. } => (MessageType::NewChain, NEW, *table),
             Self::EnsureChain(table, _) => (MessageType::NewChain, flags::CREATE, *table),
             Self::DeleteChain(table, _) => (MessageType::DelChain, 0, *table),
             Self::AddRule(table, ..) | Self::AddRuleAfter(table, ..) => {
@@ -70,6 +75,16 @@ impl Step {
         match self {
             Self::AddTable(_, "") | Self::DeleteTable(_) => {}
             Self::AddTable(_, comment) => batch.attribute(NFTA_TABLE_USERDATA, &comment_data(comment)),
+            Self::AddOwnedTable(_) => batch.be32(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER),
+            Self::AddIngressChain { name, device, priority, .. } => {
+                const NF_NETDEV_INGRESS: u32 = 0;
+                batch.text(NFTA_CHAIN_NAME, name);
+                batch.nest(NFTA_CHAIN_HOOK, |hook| {
+                    hook.be32(NFTA_HOOK_HOOKNUM, NF_NETDEV_INGRESS);
+                    hook.be32(NFTA_HOOK_PRIORITY, priority.cast_unsigned());
+                    hook.text(NFTA_HOOK_DEV, device);
+                });
+            }
             Self::AddSet(set) => set.write(batch),
             Self::DeleteSet(_, name) => batch.text(NFTA_SET_NAME, name),
             Self::FlushSet(_, name) => batch.text(NFTA_SET_ELEM_LIST_SET, name),
@@ -102,12 +117,14 @@ impl Step {
     /// Describes the step for errors and traces: `create table inet cnm`.
     pub(super) fn describe(&self) -> String {
         match self {
-            Self::AddTable(table, _) => format!("create {table}"),
+            Self::AddTable(table, _) | Self::AddOwnedTable(table) => format!("create {table}"),
             Self::DeleteTable(table) => format!("delete {table}"),
             Self::AddSet(set) => format!("create {set}"),
             Self::DeleteSet(table, name) => format!("delete set {name} of {table}"),
             Self::FlushSet(table, name) => format!("delete the elements of set {name} of {table}"),
-            Self::AddChain(table, name, _) | Self::EnsureChain(table, name) => {
+            Self::AddChain(table, name, _)
+            | Self::AddIngressChain { table, name, .. }
+            | Self::EnsureChain(table, name) => {
                 format!("create chain {name} of {table}")
             }
             Self::AddRule(table, chain, _)

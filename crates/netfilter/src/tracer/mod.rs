@@ -1,0 +1,193 @@
+//! Follows selected packets through the firewalls of one network namespace, with the kernel's `nftrace`.
+//!
+//! A [`Tracer`] has two base chains in each hook, one before and one after the chains of all other programs. They are
+//! called checkpoints. A checkpoint switches tracing on for a packet, and reports its headers. So checkpoints also
+//! reveal what the kernel does not trace: address translation, routing, and drops in the legacy iptables.
+
+mod event;
+mod rule_text;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use model::KernelError;
+use model::errno::{EINVAL, EOPNOTSUPP};
+use netlink::Netlink;
+
+pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
+pub use self::rule_text::RulePrinter;
+pub use crate::wire::HookPoint;
+use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
+
+/// The beginning of the names of all tracers' tables. A random number follows.
+pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
+/// The netlink multicast group for trace events.
+const NFNLGRP_NFTRACE: u32 = 9;
+/// The priority of the first checkpoint. The lowest priority belongs to `br_netfilter`.
+const FIRST_PRIORITY: i32 = i32::MIN + 1;
+/// The priority of the last checkpoint. At the highest priority, conntrack saves a new connection.
+const LAST_PRIORITY: i32 = i32::MAX - 1;
+const HOOKS: [HookPoint; 5] =
+    [HookPoint::Prerouting, HookPoint::Input, HookPoint::Forward, HookPoint::Output, HookPoint::Postrouting];
+
+/// Selects packets to trace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pattern {
+    /// The number of the transport protocol.
+    pub protocol: u8,
+    /// Bytes that the packet must contain, each with its offset from the start of the transport header.
+    pub fields: Vec<(u32, Vec<u8>)>,
+    /// The destination address that the packet must have. With an address, only the IP hooks look for the packet.
+    pub destination: Option<IpAddr>,
+    /// Where the tracer drops the packet.
+    pub stop: Stop,
+}
+
+/// Where a tracer drops a packet that has passed all other chains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The packet goes on.
+    Never,
+    /// Before a routed packet leaves the network namespace.
+    BeforeLeaving,
+    /// Before the packet leaves the network namespace, or reaches a socket.
+    BeforeDelivery,
+}
+
+impl Stop {
+    fn applies_to(self, family: TableFamily, hook: HookPoint) -> bool {
+        match (family, hook) {
+            (TableFamily::Inet, HookPoint::Postrouting) => self != Self::Never,
+            (TableFamily::Inet, HookPoint::Input) | (_, HookPoint::Postrouting) => self == Self::BeforeDelivery,
+            _ => false,
+        }
+    }
+}
+
+/// Traces packets until it is dropped. The kernel deletes its tables even if the process is killed.
+#[derive(Debug)]
+pub struct Tracer {
+    /// The socket that owns the tables.
+    nft: Nft,
+    events: Netlink,
+    table_name: String,
+    patterns: Vec<Pattern>,
+    /// The index of the matching pattern for each of the kernel's trace ids.
+    pattern_by_id: HashMap<u32, usize>,
+}
+
+impl Tracer {
+    /// Begins to trace the IP hooks of the calling thread's network namespace. The first matching pattern applies.
+    pub fn start(patterns: Vec<Pattern>) -> Result<Self, KernelError> {
+        let events = Netlink::open(netlink::NETFILTER)
+            .and_then(|mut socket| socket.join(NFNLGRP_NFTRACE).map(|()| socket))
+            .map_err(|error| KernelError::io("subscribe to the kernel's packet trace", &error))?;
+        let (nft, _) = Nft::open(&[])?;
+        let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
+
+        let mut tracer = Self { nft, events, table_name, patterns, pattern_by_id: HashMap::new() };
+        match tracer.add_checkpoints(TableFamily::Inet) {
+            Err(error) if matches!(error.errno, EINVAL | EOPNOTSUPP) => {
+                Err(KernelError::new("trace packets", error.errno, "tracing needs Linux 5.12 or later, with nftables"))
+            }
+            added => added.map(|()| tracer),
+        }
+    }
+
+    /// Also traces frames inside of bridges. Fails without `CONFIG_NF_TABLES_BRIDGE`.
+    pub fn watch_bridges(&mut self) -> Result<(), KernelError> {
+        self.add_checkpoints(TableFamily::Bridge)
+    }
+
+    /// Also traces the ingress hook of these devices. Does nothing unless a table of the family `netdev` has chains.
+    pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
+        if self.nft.chains(None)?.iter().all(|chain| chain.family != TableFamily::Netdev.number()) {
+            return Ok(());
+        }
+
+        let (table, mut steps) = self.plan_table(TableFamily::Netdev);
+        for (number, device) in devices.iter().enumerate() {
+            let name = format!("{}-{number}", chain_name(HookPoint::Prerouting, Position::First));
+            let device = device.clone();
+            steps.push(Step::AddIngressChain { table, name: name.clone(), device, priority: FIRST_PRIORITY });
+            steps.extend(self.plan_rules(table, &name, HookPoint::Prerouting, Position::First));
+        }
+        self.nft.commit(&steps)
+    }
+
+    /// Returns the pending events without blocking, each with the index of its packet's pattern.
+    pub fn read(&mut self) -> Result<Vec<(usize, Event)>, KernelError> {
+        let mut events = Vec::new();
+        loop {
+            let received = self.events.receive_now(|message| {
+                events.extend(event::parse(&message, &self.table_name, &mut self.pattern_by_id));
+                true
+            });
+            if !received.map_err(|error| KernelError::io("read the kernel's packet trace", &error))? {
+                return Ok(events);
+            }
+        }
+    }
+
+    fn add_checkpoints(&mut self, family: TableFamily) -> Result<(), KernelError> {
+        let (table, mut steps) = self.plan_table(family);
+        for hook in HOOKS {
+            for (position, priority) in [(Position::First, FIRST_PRIORITY), (Position::Last, LAST_PRIORITY)] {
+                let chain = chain_name(hook, position);
+                steps.push(Step::AddChain(table, chain.clone(), Some(Hook::filter(hook, priority))));
+                steps.extend(self.plan_rules(table, &chain, hook, position));
+            }
+        }
+        self.nft.commit(&steps)
+    }
+
+    /// Plans a table with the chains `pass-N` and `stop-N` for each pattern. The kernel reports the target of a `goto`,
+    /// so the chain's name says which pattern has matched.
+    fn plan_table(&self, family: TableFamily) -> (Table, Vec<Step>) {
+        let table = Table::read(family, self.table_name.clone());
+        let mut steps = vec![Step::AddOwnedTable(table)];
+        for index in 0..self.patterns.len() {
+            steps.push(Step::AddChain(table, format!("pass-{index}"), None));
+            steps.push(Step::AddChain(table, format!("stop-{index}"), None));
+            steps.push(Step::AddRule(table, format!("stop-{index}"), Rule::default().verdict(Verdict::Drop)));
+        }
+        (table, steps)
+    }
+
+    /// Plans the rules of one checkpoint.
+    fn plan_rules(&self, table: Table, chain: &str, hook: HookPoint, position: Position) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for (index, pattern) in self.patterns.iter().enumerate() {
+            let mut rule = Rule::default().l4proto(pattern.protocol);
+            if let Some(destination) = pattern.destination {
+                if table.family != TableFamily::Inet {
+                    continue;
+                }
+                rule = rule.daddr(destination.into());
+            }
+            for (offset, bytes) in &pattern.fields {
+                let field = Selector::Payload { base: TRANSPORT_HEADER, offset: *offset, length: bytes.len() as u32 };
+                rule = rule.is(field, bytes.clone());
+            }
+
+            let is_stopped = position == Position::Last && pattern.stop.applies_to(table.family, hook);
+            let target = if is_stopped { format!("stop-{index}") } else { format!("pass-{index}") };
+            rule = rule.then([Expression::Immediate(vec![1]), Expression::SetTrace]).verdict(Verdict::Goto(target));
+            steps.push(Step::AddRule(table, chain.to_owned(), rule));
+        }
+        steps
+    }
+}
+
+impl AsFd for Tracer {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.events.socket().as_fd()
+    }
+}
+
+/// Returns the name of a checkpoint's chain, like `forward-first`.
+fn chain_name(hook: HookPoint, position: Position) -> String {
+    format!("{hook:?}-{position:?}").to_ascii_lowercase()
+}

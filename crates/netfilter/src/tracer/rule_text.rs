@@ -1,0 +1,119 @@
+//! Prints a traced rule with the tool of its owner: iptables or nft.
+
+use std::collections::HashMap;
+
+use model::{Family, KernelError};
+use system::programs;
+
+use super::{Action, MatchedRule};
+use crate::foreign::other_tables::ForwardChain;
+use crate::wire::{Nft, TableFamily};
+
+const IPTABLES_TABLES: [&str; 5] = ["filter", "mangle", "nat", "raw", "security"];
+
+impl MatchedRule {
+    /// Returns the family and the name of the rule's table, like `inet filter`.
+    #[must_use]
+    pub fn table(&self) -> String {
+        format!("{} {}", self.table.family, self.table.name)
+    }
+
+    /// Returns the name of the rule's table, without the family.
+    #[must_use]
+    pub const fn table_name(&self) -> &str {
+        self.table.name
+    }
+
+    /// Whether this is a policy, or a rule that refuses packets without a condition.
+    pub fn is_unconditional(&self) -> Result<bool, KernelError> {
+        let Some(handle) = self.handle else { return Ok(true) };
+        let (mut nft, _) = Nft::open(&[])?;
+        Ok(nft.rules(self.table, &self.chain)?.iter().any(|rule| rule.handle == handle && rule.refuses_all()))
+    }
+
+    /// Whether cnm adds no accept rules to the rule's table, because it is forbidden or looks like a kill switch.
+    pub fn is_in_untouched_table(&self, family: Family) -> Result<bool, KernelError> {
+        let (mut nft, _) = Nft::open(&[])?;
+        match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
+            Some(chain) => chain.is_untouched(&mut nft, family),
+            None => Ok(false),
+        }
+    }
+}
+
+/// Prints the rules of one network namespace. It lists each chain only once.
+#[derive(Debug, Default)]
+pub struct RulePrinter {
+    /// For each table and chain, the text of each rule by its handle.
+    chains: HashMap<(String, String), HashMap<u64, String>>,
+}
+
+impl RulePrinter {
+    /// Returns a rule as `iptables -S` or `nft list` prints it. Without these programs, it returns the rule's handle
+    /// and comment. Call it in the rule's network namespace.
+    pub fn print(&mut self, rule: &MatchedRule) -> String {
+        let Some(handle) = rule.handle else {
+            return if rule.action == Action::Drop { "policy drop" } else { "policy accept" }.into();
+        };
+        let chain = self.chains.entry((rule.table(), rule.chain.clone()));
+        let texts = chain.or_insert_with(|| list_chain(rule).unwrap_or_default());
+        texts.get(&handle).cloned().unwrap_or_else(|| format!("the rule with handle {handle}"))
+    }
+}
+
+/// Returns the text of each rule in the chain of `rule`, by handle.
+fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
+    let (mut nft, _) = Nft::open(&[])?;
+    let mut rules = nft.rules(rule.table, &rule.chain)?;
+
+    // iptables prints no handles, so its lines are matched to the rules by position.
+    if let Some(lines) = list_with_iptables(rule)
+        && lines.len() == rules.len()
+        && nft.rules(rule.table, &rule.chain)? == rules
+    {
+        return Ok(rules.iter().map(|rule| rule.handle).zip(lines).collect());
+    }
+    if let Some(texts) = list_with_nft(rule) {
+        return Ok(texts);
+    }
+
+    rules.retain(|rule| !rule.comment.is_empty());
+    let mut texts = HashMap::new();
+    for rule in rules {
+        texts.insert(rule.handle, format!("the rule with handle {} and comment {:?}", rule.handle, rule.comment));
+    }
+    Ok(texts)
+}
+
+fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
+    let name = match rule.table.family {
+        _ if !IPTABLES_TABLES.contains(&rule.table.name) => return None,
+        TableFamily::Ipv4 => "iptables-nft",
+        TableFamily::Ipv6 => "ip6tables-nft",
+        _ => return None,
+    };
+    let program = programs::find(name, "iptables").ok()?;
+    let output = programs::run(&program, &["-t", rule.table.name, "-S", &rule.chain], "").ok()?;
+    Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())
+}
+
+fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
+    // nft parses its arguments as a script, and a container chooses the names of its own tables and chains.
+    let is_plain = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
+    if !is_plain(rule.table.name) || !is_plain(&rule.chain) {
+        return None;
+    }
+    let command = format!("list chain {} {}", rule.table(), rule.chain);
+    let program = programs::find("nft", "nftables").ok()?;
+    let output = programs::run(&program, &["--handle", "--stateless", &command], "").ok()?;
+
+    let mut texts = HashMap::new();
+    for line in output.lines() {
+        if let Some((text, handle)) = line.rsplit_once(" # handle ")
+            && !text.ends_with('{')
+        {
+            texts.insert(handle.parse().ok()?, text.trim().to_owned());
+        }
+    }
+    Some(texts)
+}
