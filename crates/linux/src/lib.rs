@@ -27,7 +27,7 @@ mod tc;
 
 pub use dhcp_socket::DhcpSocket;
 pub use kernel::Linux;
-pub use link::{add_alternative_name, set_tunnel_address};
+pub use link::{Injector, add_alternative_name, set_tunnel_address};
 pub use monitor::{HostChange, HostMonitor};
 pub use netns::{Sandbox, SandboxError, netns_cookie, netns_of_socket, run_in_netns_of};
 pub use route::{find_holder, is_own_address, outside_address};

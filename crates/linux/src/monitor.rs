@@ -12,7 +12,7 @@ use nix::libc::{
     RTNLGRP_IPV6_RULE, RTNLGRP_LINK, RTPROT_KERNEL,
 };
 
-use crate::link::parse_link;
+use crate::link::{is_injector, parse_link};
 use crate::rtnetlink::AF_BRIDGE;
 use crate::rule;
 
@@ -102,6 +102,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
     let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
     let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
     match message.kind {
+        RTM_NEWLINK | RTM_DELLINK if is_injector(message) => None,
         RTM_DELLINK if message.payload.first() == Some(&AF_BRIDGE) => {
             number_at(IFI_INDEX).map(HostChange::LinkDegraded)
         }

@@ -4,16 +4,17 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use model::{Family, KernelError, Netns, Route};
-use netlink::{Attributes, Batch, Message, read_text, read_u32};
+use netlink::{Attributes, Batch, Message, Refusal, read_text, read_u32};
 use nix::libc::{
-    RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_IIF, RTA_PRIORITY, RTA_SRC, RTA_TABLE, RTM_GETROUTE, RTM_GETRULE,
-    RTM_NEWROUTE, RTM_NEWRULE, RTN_BLACKHOLE, RTN_PROHIBIT, RTN_UNREACHABLE,
+    EINVAL, EXDEV, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_IIF, RTA_MARK, RTA_PRIORITY, RTA_SRC, RTA_TABLE,
+    RTM_GETROUTE, RTM_GETRULE, RTM_NEWROUTE, RTM_NEWRULE, RTN_BLACKHOLE, RTN_PROHIBIT, RTN_UNREACHABLE,
 };
 
 use crate::route::{HEADER, NextHop, RTM_F_FIB_MATCH, next_hops};
 use crate::rtnetlink::{AF_INET, AF_INET6, family, offset, parse_ip};
-use crate::rule::{FR_ACT_TO_TBL, FRA_IIFNAME, FRA_PRIORITY};
+use crate::rule::{FR_ACT_TO_TBL, FRA_FWMARK, FRA_FWMASK, FRA_IIFNAME, FRA_PRIORITY};
 use crate::sockets::Sockets;
+use crate::sysctl;
 
 /// Makes an IPv4 route lookup report the table of the route. Without this flag, the reply always says `main`.
 const RTM_F_LOOKUP_TABLE: u32 = 0x1000;
@@ -27,6 +28,16 @@ pub struct Packet<'a> {
     pub to: IpAddr,
     /// The packet's source address, and the index and name of its input link: 0 and `lo` if the host sends the packet.
     pub from: Option<(IpAddr, u32, &'a str)>,
+    /// The packet's firewall mark, or 0.
+    pub mark: u32,
+}
+
+impl Packet<'_> {
+    /// Returns a packet that the host sends to `to`, from any of its addresses.
+    #[must_use]
+    pub const fn to(to: IpAddr) -> Self {
+        Self { to, from: None, mark: 0 }
+    }
 }
 
 /// The route that the kernel chooses for a packet.
@@ -35,7 +46,8 @@ pub struct ChosenRoute {
     /// The link index of each of the route's next hops. Never empty.
     pub links: Vec<u32>,
     dst: IpNet,
-    gateway: Option<IpAddr>,
+    /// The gateway of the first next hop.
+    pub gateway: Option<IpAddr>,
     table: u32,
     kind: u8,
 }
@@ -47,6 +59,8 @@ struct Rule {
     src: IpNet,
     dst: IpNet,
     iif: Option<String>,
+    mark: u32,
+    mark_mask: u32,
     is_inverted: bool,
     action: u8,
     table: u32,
@@ -63,7 +77,13 @@ impl RoutingTable {
     }
 
     /// Looks up the route for a packet, like `ip route get fibmatch`. `None` if the kernel drops the packet.
-    pub fn route(&mut self, Packet { to, from }: Packet<'_>) -> Result<Option<ChosenRoute>, KernelError> {
+    pub fn route(&mut self, packet: Packet<'_>) -> Result<Option<ChosenRoute>, KernelError> {
+        Ok(self.look_up(packet)?.ok().flatten())
+    }
+
+    /// Looks up the route for a packet. The inner error is the kernel's reason for dropping the packet.
+    fn look_up(&mut self, packet: Packet<'_>) -> Result<Result<Option<ChosenRoute>, Refusal>, KernelError> {
+        let Packet { to, from, mark } = packet;
         let length = IpNet::from(to).prefix_len();
         let mut header = [0; HEADER];
         header[offset::FAMILY] = family(to);
@@ -78,6 +98,7 @@ impl RoutingTable {
         let mut batch = socket.batch();
         batch.message(RTM_GETROUTE, 0, &header);
         batch.ip(RTA_DST, to);
+        batch.nonzero_u32(RTA_MARK, mark);
         if let Some((source, link, _)) = from {
             batch.ip(RTA_SRC, source);
             if link != 0 {
@@ -85,7 +106,7 @@ impl RoutingTable {
             }
         }
         let reply = socket.ask(&batch, parse_route);
-        Ok(reply.map_err(|error| KernelError::io(format!("look up the route to {to}"), &error))?.ok().flatten())
+        reply.map_err(|error| KernelError::io(format!("look up the route to {to}"), &error))
     }
 
     /// Returns the routes of the main table, once for each next hop. `unreachable`, `prohibit` and `blackhole` routes
@@ -104,8 +125,33 @@ impl RoutingTable {
         Ok(name_route(&text, route.table, &self.rules_for(packet)?))
     }
 
-    /// Describes the route or rule that rejects a packet. For packets for which [`RoutingTable::route`] returns `None`.
-    pub fn find_refusal(&mut self, packet: Packet<'_>) -> Result<Option<String>, KernelError> {
+    /// Names the route, policy rule or sysctl because of which [`RoutingTable::route`] finds no route for a packet.
+    pub fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, KernelError> {
+        if let Some(refusal) = self.find_refusal(packet)? {
+            return Ok(refusal);
+        }
+
+        // A received IPv4 packet (its input link is not 0) is also refused by rp_filter, or if forwarding is off.
+        let Some((IpAddr::V4(_), 1.., link)) = packet.from else { return Ok("a missing route".into()) };
+        let is_source_invalid = self.look_up(packet)?.is_err_and(|refusal| matches!(refusal.errno, EINVAL | EXDEV));
+        if is_source_invalid {
+            for link in [link, "all"] {
+                let key = format!("net/ipv4/conf/{link}/rp_filter");
+                if let Some(value) = sysctl::read(&mut self.0, Netns::Host, &key)?.filter(|value| value != "0") {
+                    return Ok(format!("the sysctl {key}={value}"));
+                }
+            }
+            return Ok(format!("the kernel's check for martian addresses on {link}"));
+        }
+        let key = format!("net/ipv4/conf/{link}/forwarding");
+        if sysctl::read(&mut self.0, Netns::Host, &key)?.is_some_and(|value| value == "0") {
+            return Ok(format!("the sysctl {key}=0"));
+        }
+        Ok("a missing route".into())
+    }
+
+    /// Describes the route or rule that rejects a packet.
+    fn find_refusal(&mut self, packet: Packet<'_>) -> Result<Option<String>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETROUTE, &[0; HEADER]);
         let covering = |message: &Message<'_>| parse_route(message).filter(|route| route.dst.contains(&packet.to));
         let routes = self.0.dump(Netns::Host, "list routes", list, covering)?;
@@ -125,14 +171,15 @@ impl RoutingTable {
         Ok(None)
     }
 
-    /// Returns the rules whose addresses and interface match a packet, in their order.
-    fn rules_for(&mut self, Packet { to, from }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
+    /// Returns the rules whose addresses, mark and interface match a packet, in their order.
+    fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;
         rules.retain(|rule| {
             let (source, link) = from.map_or((None, "lo"), |(source, _, link)| (Some(source), link));
             let matches = rule.dst.contains(&to)
                 && source.map_or(rule.src.prefix_len() == 0, |source| rule.src.contains(&source))
+                && (rule.mark ^ mark) & rule.mark_mask == 0
                 && rule.iif.as_ref().is_none_or(|iif| iif == link);
             Family::of(rule.dst.addr()) == Family::of(to) && (matches || rule.is_inverted)
         });
@@ -225,6 +272,8 @@ fn parse_rule(message: &Message<'_>) -> Option<Rule> {
         src,
         dst,
         iif: attributes.find(FRA_IIFNAME).map(read_text),
+        mark: attributes.find(FRA_FWMARK).map_or(0, read_u32),
+        mark_mask: attributes.find(FRA_FWMASK).map_or(0, read_u32),
         is_inverted: read_u32(&header[offset::FLAGS..]) & FIB_RULE_INVERT != 0,
         action: header[offset::ACTION],
         table,

@@ -21,7 +21,7 @@ pub(super) const HEADER: usize = 16;
 
 /// `IFLA_BR_NF_CALL_IPTABLES` and `IFLA_BR_NF_CALL_IP6TABLES`.
 const IFLA_BR_NF_CALL: [u16; 2] = [36, 37];
-const VETH_INFO_PEER: u16 = 1;
+pub(super) const VETH_INFO_PEER: u16 = 1;
 pub(super) const IFLA_BRPORT_MODE: u16 = 4;
 pub(super) const IFLA_BRPORT_LEARNING: u16 = 8;
 pub(super) const IFLA_BRPORT_UNICAST_FLOOD: u16 = 9;

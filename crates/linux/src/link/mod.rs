@@ -7,6 +7,7 @@ pub(crate) mod bridge_port;
 pub(crate) mod cache;
 mod create;
 mod delete;
+mod injector;
 mod kind;
 mod list;
 mod message;
@@ -20,6 +21,8 @@ mod wait_up;
 pub use alternative_name::add_alternative_name;
 pub(crate) use create::create;
 pub(crate) use delete::delete_link;
+pub use injector::Injector;
+pub(crate) use injector::is_injector;
 pub(crate) use list::{exist_only_of_kind, get, group_exists, list, select};
 pub use message::set_tunnel_address;
 pub(crate) use message::{

@@ -55,6 +55,11 @@ impl OpenTap {
         Ok(Self(Some(file)))
     }
 
+    /// Returns the file to which frames are written. `None` for a tap with an SELinux context.
+    pub(super) fn into_file(self) -> Option<File> {
+        self.0
+    }
+
     /// Makes the tap persistent, so that it outlives its file descriptor.
     pub(super) fn keep(self) -> io::Result<()> {
         self.0.map_or(Ok(()), |file| set(&file, libc::TUNSETPERSIST, 1))

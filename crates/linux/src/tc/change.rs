@@ -37,7 +37,7 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
             batch.message(RTM_NEWQDISC, CREATE, &header(link, INGRESS_HANDLE, TC_H_INGRESS, 0));
             batch.text(TCA_KIND, "ingress");
         }
-        QdiscChange::Redirect(to) => redirect(batch, link, *to),
+        QdiscChange::Redirect(to) => redirect(batch, link, 1, TCA_EGRESS_REDIR, *to),
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),
         QdiscChange::DeleteHtb => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "htb"),
         QdiscChange::DeleteIngress => delete_qdisc(batch, link, INGRESS_HANDLE, TC_H_INGRESS, "ingress"),
@@ -165,9 +165,15 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
     });
 }
 
-/// Creates a filter that redirects all packets which a link receives to the link `to`.
-fn redirect(batch: &mut Batch, link: u32, to: u32) {
-    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, INGRESS_HANDLE, filter_info(1, ETH_P_ALL)));
+/// Creates a filter that makes all packets which a link receives arrive at the link `to` instead.
+pub(crate) fn redirect_to_ingress(batch: &mut Batch, link: u32, priority: u16, to: u32) {
+    const TCA_INGRESS_REDIR: u32 = 3;
+    redirect(batch, link, priority, TCA_INGRESS_REDIR, to);
+}
+
+/// Creates a filter that redirects all packets which a link receives to the link `to`. `direction` is `TCA_*_REDIR`.
+fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32) {
+    batch.message(RTM_NEWTFILTER, CREATE, &header(link, 0, INGRESS_HANDLE, filter_info(priority, ETH_P_ALL)));
     batch.text(TCA_KIND, "u32");
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
@@ -177,7 +183,7 @@ fn redirect(batch: &mut Batch, link: u32, to: u32) {
                 action.text(TCA_ACT_KIND, "mirred");
                 action.nest(TCA_ACT_OPTIONS, |options| {
                     // `struct tc_mirred`: index, capab, action, refcnt, bindcnt, eaction, ifindex.
-                    let fields = [0, 0, TC_ACT_STOLEN, 0, 0, TCA_EGRESS_REDIR, to];
+                    let fields = [0, 0, TC_ACT_STOLEN, 0, 0, direction, to];
                     options.attribute(TCA_MIRRED_PARMS, &structure(&fields));
                 });
             });

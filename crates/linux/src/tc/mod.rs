@@ -5,6 +5,6 @@ mod message;
 mod parse;
 mod qdiscs;
 
-pub(crate) use change::encode;
+pub(crate) use change::{encode, redirect_to_ingress};
 pub(crate) use message::{request_action_without_options, request_qdisc_without_options};
 pub(crate) use qdiscs::qdiscs;

@@ -56,7 +56,6 @@ struct RoutedAddress {
 
 /// The host's links and addresses, and a socket for route lookups.
 struct HostRouting {
-    kernel: Linux,
     table: RoutingTable,
     links: HashMap<u32, Link>,
     /// The host's addresses, each with the index of its link.
@@ -70,7 +69,7 @@ impl HostRouting {
         let mut kernel = Linux::open(None)?;
         let links = kernel.select_links(&|_| true)?.into_iter().map(|link| (link.index, link)).collect();
         let addresses = kernel.all_addresses(Netns::Host)?;
-        Ok(Self { links, addresses, table: RoutingTable::open()?, kernel, lacks_internet_route: false })
+        Ok(Self { links, addresses, table: RoutingTable::open()?, lacks_internet_route: false })
     }
 
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
@@ -84,7 +83,9 @@ impl HostRouting {
                 // Look up the route from the gateway address: a policy rule `from SUBNET` matches the gateway's
                 // packets, too.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
-                    if let Some(error) = self.examine_inbound(&routed, Packet { to: routed.address.addr(), from })? {
+                    if let Some(error) =
+                        self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
+                    {
                         return Ok(Some(error));
                     }
                 }
@@ -133,7 +134,7 @@ impl HostRouting {
         let msg = match self.table.route(packet)? {
             Some(route) if route.links.contains(&device.index) => return Ok(None),
             Some(route) => format!("{} takes its packets away from {}", self.describe(packet, &route)?, device.name),
-            None => format!("{} drops the packets to it", self.describe_refusal(packet)?),
+            None => format!("{} drops the packets to it", self.table.describe_refusal(packet)?),
         };
         if msg.starts_with("the sysctl") {
             return Ok(Some(Error::config(msg).with_details("change the sysctl, also in the program that has set it")));
@@ -151,7 +152,7 @@ impl HostRouting {
         let address = routed.address.addr();
         let device = &routed.device;
         let outside = outside_address(Family::of(address));
-        let packet = Packet { to: outside, from: Some((address, device.index, &device.name)) };
+        let packet = Packet { to: outside, from: Some((address, device.index, &device.name)), mark: 0 };
         let Some(route) = self.table.route(packet)? else {
             // A missing route is no fault in a VRF, or if the host itself has no route to the Internet.
             if device.master != 0 {
@@ -161,7 +162,7 @@ impl HostRouting {
                 self.lacks_internet_route = true;
                 return Ok(None);
             }
-            let msg = format!("{} drops its packets to other networks", self.describe_refusal(packet)?);
+            let msg = format!("{} drops its packets to other networks", self.table.describe_refusal(packet)?);
             return Ok(Some(Error::config(msg).with_details(
                 "the host's own packets are not affected; change that route or rule, or exempt the network from it",
             )));
@@ -180,28 +181,11 @@ impl HostRouting {
         if uplink.index == device.index {
             return Ok(None);
         }
-        self.examine_inbound(routed, Packet { to: address, from: Some((outside, uplink.index, &uplink.name)) })
+        self.examine_inbound(routed, Packet { to: address, from: Some((outside, uplink.index, &uplink.name)), mark: 0 })
     }
 
     fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute) -> Result<String, Error> {
         let link = self.links.get(&route.links[0]).map_or("?", |link| &link.name);
         Ok(self.table.describe(packet, route, link)?)
-    }
-
-    /// Names the route, policy rule or sysctl because of which the kernel refuses to route a packet.
-    fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, Error> {
-        if let Some(refusal) = self.table.find_refusal(packet)? {
-            return Ok(refusal);
-        }
-
-        // A forwarded IPv4 packet (its input link is not 0) is also refused if forwarding is off, or by rp_filter.
-        let Some((IpAddr::V4(_), 1.., link)) = packet.from else { return Ok("a missing route".into()) };
-        for (link, key, is_on) in [(link, "forwarding", false), (link, "rp_filter", true), ("all", "rp_filter", true)] {
-            let key = format!("net/ipv4/conf/{link}/{key}");
-            if let Some(value) = self.kernel.sysctl(Netns::Host, &key)?.filter(|value| (value != "0") == is_on) {
-                return Ok(format!("the sysctl {key}={value}"));
-            }
-        }
-        Ok("a missing route".into())
     }
 }

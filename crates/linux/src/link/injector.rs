@@ -1,0 +1,170 @@
+//! Makes a packet arrive at any link, as if another machine had sent it.
+//!
+//! The packet is written to a temporary link, whose `tc` filter redirects it. The receiving link is not changed.
+
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+
+use model::{KernelError, Link, LinkName, Mac, Netns, QdiscChange, Tap};
+use netlink::{Batch, Message, flags};
+use nix::libc::{self, IFLA_IFNAME, RTM_NEWLINK, RTM_SETLINK};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, bind, socket};
+
+use super::list::get;
+use super::message::{VETH_INFO_PEER, header, parse};
+use super::tap::OpenTap;
+use crate::rtnetlink::AF_INET6;
+use crate::sockets::{Sockets, refused};
+use crate::tc;
+
+/// The beginning of the temporary link's name. A random number follows.
+const NAME_PREFIX: &str = "cnm-trace";
+const WHAT: &str = "inject a probe packet";
+/// The source of frames whose real sender is unknown: a locally administered address.
+const ANY_MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+
+/// A temporary link for injecting packets. The kernel deletes it even if the process is killed.
+#[derive(Debug)]
+pub struct Injector {
+    sockets: Sockets,
+    /// Frames that are written to this file arrive at the temporary link.
+    file: File,
+    index: u32,
+    /// The index of the link to which the newest filter redirects.
+    target: u32,
+    /// The priority of the newest filter. Each new filter gets a lower number, so that it comes first.
+    priority: u16,
+}
+
+impl Injector {
+    /// Creates the link in the calling thread's network namespace. It is a tap, or a veth where `/dev/net/tun` is not
+    /// available, as in a pod.
+    pub fn open() -> Result<Self, KernelError> {
+        let mut sockets = Sockets::open(None)?;
+        let name = format!("{NAME_PREFIX}{:06x}", RandomState::new().hash_one(()) & 0xff_ffff);
+        let file = match OpenTap::create(&name, &Tap::default()).map(OpenTap::into_file) {
+            Ok(Some(tap)) => tap,
+            _ => create_veth(sockets.open_host_netns()?, name.clone())?,
+        };
+
+        let index = set_up(&mut sockets, &name)?;
+        send(&mut sockets, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
+        Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
+    }
+
+    /// Makes an IP packet arrive at `link`, in a frame for that link.
+    pub fn inject(&mut self, link: &Link, packet: &[u8]) -> Result<(), KernelError> {
+        // The kernel decides at the temporary link whether a frame is for this host, so the frame needs that link's
+        // MAC address. Read the address each time, because udev may change it.
+        let own_link = get(&mut self.sockets, Netns::Host, &LinkName::Index(self.index))?;
+        let own_mac = own_link.and_then(|link| link.mac).unwrap_or(ANY_MAC);
+        self.inject_frame(link, &Self::frame(ANY_MAC, own_mac, packet))
+    }
+
+    /// Makes an Ethernet frame arrive at `link`, which must be the port of a bridge.
+    pub fn inject_frame(&mut self, link: &Link, frame: &[u8]) -> Result<(), KernelError> {
+        if self.target != link.index {
+            self.priority -= 1;
+            send(&mut self.sockets, |batch| tc::redirect_to_ingress(batch, self.index, self.priority, link.index))?;
+            self.target = link.index;
+        }
+        self.file.write_all(frame).map_err(|error| KernelError::io(WHAT, &error))
+    }
+
+    /// Wraps an IP packet in an Ethernet frame.
+    #[must_use]
+    pub fn frame(source: Mac, destination: Mac, packet: &[u8]) -> Vec<u8> {
+        let is_v6 = packet.first().is_some_and(|byte| byte >> 4 == 6);
+        let protocol = if is_v6 { libc::ETH_P_IPV6 } else { libc::ETH_P_IP } as u16;
+        [&destination.0[..], &source.0, &protocol.to_be_bytes(), packet].concat()
+    }
+}
+
+impl Drop for Injector {
+    fn drop(&mut self) {
+        // Closing the file deletes the link, too, but a veth only some time later. So errors do not matter.
+        let header = header(0, self.index, 0, 0);
+        let _ = send(&mut self.sockets, |batch| {
+            batch.message(libc::RTM_DELLINK, flags::ACK, &header);
+        });
+    }
+}
+
+/// Whether a link notification is about the temporary link of an [`Injector`].
+pub(crate) fn is_injector(message: &Message<'_>) -> bool {
+    parse(&Message { kind: RTM_NEWLINK, ..*message }).is_some_and(|link| link.name.starts_with(NAME_PREFIX))
+}
+
+/// Creates a veth in `netns` whose peer is in a new network namespace. Returns a packet socket on the peer. Only this
+/// socket keeps the new namespace, and with it the veth, alive.
+fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
+    const MAX_MTU: u32 = 65535;
+    // unshare(2) moves the calling thread to the new namespace, so it is called in a new thread.
+    let thread = std::thread::spawn(move || {
+        unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| KernelError::io(WHAT, &errno.into()))?;
+        let mut sockets = Sockets::open(None)?;
+        send(&mut sockets, |batch| {
+            batch.message(RTM_NEWLINK, flags::ACK | flags::CREATE, &header(0, 0, 0, 0));
+            batch.text(IFLA_IFNAME, &name);
+            batch.u32(libc::IFLA_MTU, MAX_MTU);
+            batch.nest(libc::IFLA_LINKINFO, |info| {
+                info.text(libc::IFLA_INFO_KIND, "veth");
+                info.nest(libc::IFLA_INFO_DATA, |data| {
+                    data.nest(VETH_INFO_PEER, |peer| {
+                        peer.raw(&header(0, 0, 0, 0));
+                        peer.text(IFLA_IFNAME, &name);
+                        peer.u32(libc::IFLA_MTU, MAX_MTU);
+                        peer.u32(libc::IFLA_NET_NS_FD, netns.as_raw_fd().cast_unsigned());
+                    });
+                });
+            });
+        })?;
+        set_up(&mut sockets, &name)?;
+        open_packet_socket(&name).map_err(|error| KernelError::io(WHAT, &error))
+    });
+    thread.join().unwrap_or_else(|_| Err(KernelError::other(WHAT, "the thread that creates the veth has panicked")))
+}
+
+fn open_packet_socket(link: &str) -> io::Result<File> {
+    const PACKET_QDISC_BYPASS: libc::c_int = 20;
+    let mut interfaces = nix::ifaddrs::getifaddrs()?.filter(|interface| interface.interface_name == link);
+    let address = interfaces.find_map(|interface| interface.address?.as_link_addr().copied());
+    let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
+    bind(socket.as_raw_fd(), &address.ok_or(io::ErrorKind::NotFound)?)?;
+
+    // Bypass the qdisc, which drops packets for up to a second after the link has got its carrier.
+    let enabled: libc::c_int = 1;
+    let length = size_of_val(&enabled) as libc::socklen_t;
+    // SAFETY: the kernel reads `length` bytes from `enabled`, which has this size; the descriptor is open.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_PACKET, PACKET_QDISC_BYPASS, (&raw const enabled).cast(), length)
+    };
+    nix::errno::Errno::result(result)?;
+    Ok(socket.into())
+}
+
+/// Brings a link up without a link-local address, so that it sends no packets of its own. Returns the link's index.
+fn set_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
+    const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
+    const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
+    const UP: u32 = libc::IFF_UP.cast_unsigned();
+    let link = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))?;
+    let index = link.ok_or_else(|| KernelError::other(WHAT, format!("another program has deleted {name}")))?.index;
+
+    // Only the reply to the last message counts. The first message fails if the kernel has no IPv6.
+    send(sockets, |batch| {
+        batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
+        batch.nest(libc::IFLA_AF_SPEC, |families| {
+            families.nest(AF_INET6.into(), |ipv6| ipv6.u8(IFLA_INET6_ADDR_GEN_MODE, IN6_ADDR_GEN_MODE_NONE));
+        });
+        batch.message(RTM_SETLINK, flags::ACK, &header(0, index, UP, UP));
+    })?;
+    Ok(index)
+}
+
+fn send(sockets: &mut Sockets, requests: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
+    sockets.send(Netns::Host, WHAT, requests)?.map_err(|refusal| refused(WHAT.into(), refusal))
+}
