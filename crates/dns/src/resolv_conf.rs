@@ -9,6 +9,8 @@ pub struct ResolvConf {
     pub nameservers: Vec<String>,
     /// The search domains.
     pub search: Vec<String>,
+    /// The option `ndots`: a name with fewer dots is first looked up in the search domains.
+    pub ndots: Option<usize>,
 }
 
 impl ResolvConf {
@@ -21,7 +23,9 @@ impl ResolvConf {
         Self::parse(&String::from_utf8_lossy(&fs::read(Self::PATH).unwrap_or_default()))
     }
 
-    fn parse(text: &str) -> Self {
+    /// Parses the content of a `resolv.conf`.
+    #[must_use]
+    pub fn parse(text: &str) -> Self {
         let mut conf = Self::default();
         for line in text.lines() {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
@@ -29,6 +33,9 @@ impl ResolvConf {
                 Some("nameserver") => conf.nameservers.extend(words.next().map(str::to_owned)),
                 // The last `search` or `domain` line wins. systemd-resolved writes `search .` for no domain.
                 Some("search" | "domain") => conf.search = words.filter(|word| *word != ".").map(Into::into).collect(),
+                Some("options") => {
+                    conf.ndots = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok()).or(conf.ndots)
+                }
                 _ => {}
             }
         }

@@ -1,0 +1,240 @@
+//! Traces one connection: sends its first packet, and follows the reply.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use cni::Error;
+use linux::routing_table::Packet;
+use netfilter::Conntrack;
+use netfilter::tracer::Stop;
+
+use crate::diagnosis::{Diagnosis, routing};
+use crate::namespace::{Container, Namespace};
+use crate::path::Hop;
+use crate::probe::{Probe, Protocol, Role, random, random_port};
+use crate::report::{Departure, Report, Step, StepKind};
+use crate::sender::{Arrival, Source, send_raw};
+use crate::session::Session;
+use crate::steps::{StepList, endpoint};
+
+/// How long a packet may take inside the host. The server repeats a SYN-ACK after one second.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How much longer the trace waits for a packet that has left by a link. The kernel asks for a neighbour for 3 seconds.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The connection to trace.
+#[derive(Debug, Clone)]
+pub struct Request<'a> {
+    /// The client.
+    pub source: Source,
+    /// The server. Its port is 0 for ICMP.
+    pub destination: SocketAddr,
+    /// The protocol of the probe.
+    pub protocol: Protocol,
+    /// The length of a UDP or ICMP probe, including the IP header. 0 is the shortest length.
+    pub size: u16,
+    /// Whether the report has a step for each firewall rule that matches.
+    pub lists_rules: bool,
+    /// All containers of this host.
+    pub containers: &'a [Container],
+}
+
+impl Request<'_> {
+    /// Opens the container that has this address, unless it is the client.
+    fn open_server(&self, address: IpAddr) -> Result<Option<Namespace>, Error> {
+        if matches!(&self.source, Source::Container(client, _) if client.addresses.contains(&address)) {
+            return Ok(None);
+        }
+        self.containers.iter().find(|container| container.addresses.contains(&address)).map(Namespace::of).transpose()
+    }
+}
+
+/// Sends a probe, and reports what happens to it and to its reply.
+///
+/// # Errors
+/// If the probe cannot be traced. A probe that is dropped is no error.
+pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
+    let destination = request.destination.ip();
+    let client = match &request.source {
+        Source::Container(container, _) => Some(Namespace::of(container)?),
+        _ => None,
+    };
+    let server = request.open_server(destination)?;
+    let origin = client.as_ref().unwrap_or(host);
+
+    let mut arrival = None;
+    let source = match &request.source {
+        Source::Host(address) | Source::Container(_, address) => address.or(origin.source_towards(destination)),
+        Source::Elsewhere { address, interface } => {
+            arrival = Some(Arrival::open(host, server.as_ref(), *address, destination, interface.as_deref())?);
+            Some(*address)
+        }
+    };
+    let Some(source) = source else {
+        let cause = routing::explain_refusal(origin, Packet::to(destination), origin)?;
+        return Ok(Report { cause: Some(cause), ..Report::default() });
+    };
+
+    let Request { protocol, destination, size, .. } = *request;
+    let port = if protocol == Protocol::Icmp { 0 } else { random_port() };
+    let probe = Probe { protocol, source: (source, port).into(), destination, id: random(), number: 0, size };
+    let mut sender = Client { host, origin, arrival, probe };
+
+    let redirected_server = if server.is_none() { request.open_server(sender.find_destination()?)? } else { None };
+    let mut namespaces = vec![host];
+    namespaces.extend([&client, &server, &redirected_server].into_iter().flatten());
+    sender.connect(&namespaces, request)
+}
+
+/// The sending side of a traced connection.
+struct Client<'a> {
+    host: &'a Namespace,
+    /// The namespace that sends the probe, unless the probe has an `arrival`.
+    origin: &'a Namespace,
+    arrival: Option<Arrival<'a>>,
+    probe: Probe,
+}
+
+impl Client<'_> {
+    /// Sends a packet. The inner error is the kernel's reason for refusing it.
+    fn send(&mut self, packet: &[u8]) -> Result<io::Result<()>, Error> {
+        match &mut self.arrival {
+            Some(arrival) => arrival.inject(packet).map(Ok),
+            None => send_raw(self.origin, self.probe.source.ip(), self.probe.destination.ip(), packet),
+        }
+    }
+
+    /// Returns the destination after the host's NAT, so that the container there can be traced, too. It is found with
+    /// an additional probe that does not get past the host.
+    fn find_destination(&mut self) -> Result<IpAddr, Error> {
+        let scout = Probe { id: random(), ..self.probe };
+        let mut session = Session::new(scout.signatures());
+        session.watch(self.host, &|signature| match signature.role {
+            Role::Request if signature.is_tunnelled => Stop::Never,
+            _ => Stop::BeforeDelivery,
+        })?;
+        if self.send(&scout.request())?.is_ok() {
+            session.wait(LOCAL_TIMEOUT, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
+        }
+
+        let path = session.path(Role::Request);
+        // A scout that the host has not stopped may have opened a connection with the probe's port.
+        if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
+            self.probe.source.set_port(scout.source.port() + 1);
+        }
+        let last = path.iter().rfind(|hop| !hop.is_tunnelled);
+        Ok(last.map_or(scout.destination, |hop| hop.checkpoint.headers.destination).ip())
+    }
+
+    /// Sends the probe, and follows it through the `namespaces`.
+    fn connect(&mut self, namespaces: &[&Namespace], request: &Request<'_>) -> Result<Report, Error> {
+        let probe = self.probe;
+        let mut session = self.watch(namespaces)?;
+        let send_error = self.send(&probe.request())?.err();
+        wait_for_end(&mut session)?;
+
+        let mut diagnosis = Diagnosis {
+            namespaces,
+            origin: self.origin,
+            arrival: self.arrival.as_ref().map(|arrival| arrival.link),
+            probe,
+            send_error,
+            request: session.path(Role::Request),
+            reply: session.path(Role::Reply),
+            error: session.path(Role::Error),
+        };
+        if let Some(hop) = diagnosis.silent_udp_server() {
+            let headers = hop.checkpoint.headers;
+            // Ignore a refusal: the diagnosis then looks for the reason why there is no reply.
+            let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
+            wait_for_end(&mut session)?;
+            session
+                .blind
+                .push("the UDP server's own reply: it ignores the probe, so cnm has replied in its place".into());
+            diagnosis.reply = session.path(Role::Reply);
+        }
+
+        // Close the connection while the tracers run: afterwards, nothing would stop a repeated SYN-ACK.
+        self.close(namespaces, &diagnosis.request);
+
+        let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
+        steps.add_request(&diagnosis.request)?;
+        if diagnosis.is_accepted() {
+            steps.add_reply(&diagnosis.reply)?;
+        }
+        session.blind.extend(self.blind_spots(namespaces));
+        let departure = find_departure(&diagnosis.request);
+        Ok(Report { steps: steps.into_steps(), cause: diagnosis.find_cause()?, blind: session.blind, departure })
+    }
+
+    fn watch<'n>(&self, namespaces: &[&'n Namespace]) -> Result<Session<'n>, Error> {
+        let mut session = Session::new(self.probe.signatures());
+        for &namespace in namespaces {
+            let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
+            session.watch(namespace, &|signature| arrival.map_or(Stop::Never, |at| at.stop_for(signature)))?;
+        }
+        Ok(session)
+    }
+
+    fn first_step(&self) -> Step {
+        let Probe { protocol, source, destination, .. } = self.probe;
+        let start = match &self.arrival {
+            Some(Arrival { namespace, link, .. }) if namespace.is_host() => format!("arrives at {}", link.name),
+            Some(Arrival { namespace, link, .. }) => format!("arrives at {} {}", link.name, namespace.place()),
+            None => format!("is sent by {}", self.origin.name),
+        };
+        Step {
+            kind: StepKind::Start, text: format!("{} → {}/{protocol} {start}", source.ip(), endpoint(destination))
+        }
+    }
+
+    fn blind_spots(&self, namespaces: &[&Namespace]) -> Vec<String> {
+        let source = self.probe.source.ip();
+        let mut spots = Vec::new();
+        if let Some(Arrival { namespace, link, .. }) = &self.arrival {
+            spots.push(format!("the way between {source} and {} {}", link.name, namespace.place()));
+        }
+        for namespace in namespaces.iter().filter(|namespace| namespace.has_legacy_iptables(source)) {
+            spots.push(format!("single rules of the legacy iptables {}", namespace.place()));
+        }
+        spots
+    }
+
+    /// Makes the server and connection tracking forget the probe. Errors are ignored, because both also time out.
+    fn close(&mut self, namespaces: &[&Namespace], path: &[Hop<'_>]) {
+        let may_have_arrived = path.last().is_some_and(|hop| hop.is_delivered() || hop.is_leaving());
+        if self.probe.protocol == Protocol::Tcp && may_have_arrived {
+            let _ = self.send(&self.probe.reset());
+        }
+        if let Some(connection) = self.probe.connection() {
+            for namespace in namespaces {
+                let _ = namespace.run(|| Conntrack::open()?.delete_one(connection));
+            }
+        }
+    }
+}
+
+/// Waits until the probe's fate is known, or no more events can be expected.
+fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
+    let has_ended = |session: &Session<'_>| {
+        let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_final() || hop.is_delivered());
+        has_returned(Role::Reply) || session.path(Role::Request).last().is_some_and(Hop::is_final)
+    };
+    if session.wait(LOCAL_TIMEOUT, &has_ended)? {
+        return Ok(());
+    }
+
+    let last = session.path(Role::Reply).pop().or(session.path(Role::Request).pop());
+    if last.is_some_and(|hop| hop.is_leaving()) {
+        session.wait(REMOTE_TIMEOUT, &has_ended)?;
+    }
+    Ok(())
+}
+
+fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
+    let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_final())?;
+    let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;
+    let tunnel_peer = last.is_tunnelled.then_some(last.checkpoint.headers.destination.ip());
+    Some(Departure { source: inner.source.ip(), destination: inner.destination, tunnel_peer })
+}

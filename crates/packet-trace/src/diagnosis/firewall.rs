@@ -1,0 +1,155 @@
+//! Explains the loss of a packet inside a netfilter hook.
+
+use cni::Error;
+use model::{is_endpoint_group, is_shared_group};
+use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule};
+
+use crate::path::Hop;
+use crate::probe::Protocol;
+use crate::report::{Cause, CauseKind, DroppingRule};
+
+pub(super) const ICC_ADVICE: &str = "connect both containers to a network without that option";
+pub(super) const INTERNAL_ADVICE: &str = "also connect the container to a network that is not internal";
+const SHARE_ADVICE: &str = "connect both containers to the same network";
+
+/// The network options that drop packets: the beginning of the chain's name, the option, and advice.
+const OPTIONS: [(&str, &str, &str); 8] = [
+    ("isolate-internal", "internal", INTERNAL_ADVICE),
+    ("isolate-all", "internal", INTERNAL_ADVICE),
+    ("isolate-icc", "icc=false", ICC_ADVICE),
+    ("gateway-mode4", "gatewayModeIPv4", PUBLISH_ADVICE),
+    ("gateway-mode6", "gatewayModeIPv6", PUBLISH_ADVICE),
+    ("ingress-same-bridge", "ingressPolicy", SHARE_ADVICE),
+    ("ingress-isolated", "ingressPolicy", ICC_ADVICE),
+    ("macspoofchk", "macspoofchk", "restore the container's original MAC address"),
+];
+const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
+
+/// The programs that are known by the beginning of their tables' or chains' names.
+const OWNERS: [(&str, &str); 8] = [
+    ("cnm", "cnm"),
+    ("firewalld", "firewalld"),
+    ("ufw", "ufw"),
+    ("docker", "Docker"),
+    ("kube-", "Kubernetes"),
+    ("netavark", "netavark"),
+    ("f2b-", "fail2ban"),
+    ("libvirt", "libvirt"),
+];
+/// The chains that cnm and Docker create for the administrator's own rules.
+const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
+
+/// Explains why a packet has entered the hook of `hop`, the last hop of `path`, but has not left it.
+pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
+    let Some(rule) = hop.rules.last().filter(|rule| matches!(rule.action, Action::Drop | Action::Divert)) else {
+        return Ok(explain_untraced(hop));
+    };
+    let text = hop.namespace.print_rule(rule)?;
+    let mut location = format!("chain {} of table {}: {text}", rule.chain, rule.table());
+    if rule.action == Action::Divert {
+        let text = format!("a rule {} takes the packet out of the trace: {location}", hop.namespace.place());
+        return Ok(Cause::new(CauseKind::Unknown, text));
+    }
+
+    let option = OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
+    let mut cause = if let Some((_, option, advice)) = option {
+        Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
+    } else {
+        // Many firewalls refuse packets in one common chain. Then the rule that leads there is the decision.
+        let jump = Action::Jump(rule.chain.clone());
+        if let Some(caller) = hop.rules.iter().rfind(|other| other.action == jump && other.table() == rule.table()) {
+            location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
+        }
+        let owner = find_owner(hop, rule);
+        let text = format!("{} {}, in {location}", owner.unwrap_or("the firewall"), hop.namespace.place());
+        let protocol = if hop.is_tunnelled { Protocol::Udp } else { protocol };
+        let advice = match owner {
+            Some("ufw") => advise_for_ufw(hop, rule, protocol),
+            Some("firewalld") => advise_for_firewalld(path, hop, protocol),
+            _ => None,
+        };
+        Cause { advice, ..Cause::new(CauseKind::Firewall, text) }
+    };
+    let chain = rule.chain.clone();
+    cause.rule = Some(Box::new(DroppingRule { table: rule.table(), chain, text, matched: rule.clone() }));
+    Ok(cause)
+}
+
+/// Explains a loss in a hook in which no rule of nf_tables has dropped the packet.
+fn explain_untraced(hop: &Hop<'_>) -> Cause {
+    let namespace = hop.namespace;
+    let hook = format!("{:?}", hop.checkpoint.hook).to_ascii_uppercase();
+    let source = hop.checkpoint.headers.source.ip();
+    let text = format!("the packet vanishes in the hook {hook} {}, but not by nftables", namespace.place());
+
+    if hop.checkpoint.layer == Layer::Ip && namespace.has_legacy_iptables(source) {
+        let program = if source.is_ipv6() { "ip6tables" } else { "iptables" };
+        return Cause::new(
+            CauseKind::Untraced,
+            format!("{text}; chain {hook} of the legacy iptables cannot be traced"),
+        )
+        .with_advice(format!("`{program}-legacy-save --counters` shows which rule or policy counts the packet"));
+    }
+    Cause::new(CauseKind::Untraced, format!("{text}; connection tracking, IPVS and legacy ebtables are not traced"))
+}
+
+/// Returns the program to which a rule or policy belongs, if its table or chain shows that.
+fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
+    if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
+        return None;
+    }
+    // An active ufw sets the policy of each chain that leads to its users' rules.
+    let leads_to_ufw = |other: &MatchedRule| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain));
+    if rule.handle.is_none() && hop.rules.iter().any(|other| other.table() == rule.table() && leads_to_ufw(other)) {
+        return Some("ufw");
+    }
+    let names = [rule.table_name(), &rule.chain].map(str::to_ascii_lowercase);
+    let (_, owner) = OWNERS.iter().find(|(prefix, _)| names.iter().any(|name| name.starts_with(prefix)))?;
+    Some(owner)
+}
+
+fn is_ufw_user_chain(chain: &str) -> bool {
+    chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-")
+}
+
+fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Option<String> {
+    if is_ufw_user_chain(&rule.chain) {
+        return Some("find the rule with `ufw status numbered`, and remove it with `ufw delete NUMBER`".into());
+    }
+    // `ufw allow` comes too late for the rules of /etc/ufw/before.rules, and does not know ICMP.
+    let has_passed_user_rules =
+        hop.rules.iter().any(|other| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain)));
+    if !has_passed_user_rules || protocol == Protocol::Icmp {
+        return None;
+    }
+
+    let headers = hop.checkpoint.headers;
+    let port = format!("to any port {} proto {protocol}", headers.destination.port());
+    let input = hop.namespace.links.get(&hop.checkpoint.input);
+    let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
+    // Do not advise opening a port to everyone for the sake of one container or one host of the cluster.
+    let from =
+        if is_from_container || hop.is_tunnelled { format!("from {} ", headers.source.ip()) } else { String::new() };
+    match hop.checkpoint.hook {
+        HookPoint::Forward => Some(format!("ufw route allow {from}{port}")),
+        HookPoint::Input => Some(format!("ufw allow {from}{port}")),
+        _ => Some(format!("ufw allow out {port}")),
+    }
+}
+
+fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Option<String> {
+    let destination = hop.checkpoint.headers.destination;
+    let original = path.iter().find(|hop| !hop.is_tunnelled).unwrap_or(hop).checkpoint.headers.destination;
+    match hop.checkpoint.hook {
+        _ if protocol == Protocol::Icmp => None,
+        HookPoint::Input => Some(format!(
+            "firewall-cmd --add-port={}/{protocol}, in the zone of {}",
+            destination.port(),
+            hop.namespace.link_name(hop.checkpoint.input)
+        )),
+        HookPoint::Forward if destination != original => {
+            Some("firewalld refuses published ports if /etc/firewalld/firewalld.conf has StrictForwardPorts=yes".into())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,164 @@
+//! Explains the loss of a packet between two network namespaces, or after it has left the host.
+
+use std::net::IpAddr;
+
+use cni::Error;
+use model::{Link, LinkKind};
+use netfilter::tracer::{HookPoint, Layer, Position};
+
+use super::firewall::ICC_ADVICE;
+use super::routing;
+use crate::namespace::{Namespace, find_neighbour};
+use crate::path::Hop;
+use crate::report::{Cause, CauseKind};
+
+/// A link and its network namespace.
+type Interface<'a> = (&'a Namespace, &'a Link);
+
+/// Explains why a packet has not reached the next network namespace. `last` is the last hop of `path`, and the first
+/// of the `namespaces` is the host.
+pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace]) -> Result<Cause, Error> {
+    let host = namespaces[0];
+    let headers = last.checkpoint.headers;
+    let routed = routing::last_routed(path);
+    let sender = routed.and_then(|hop| Some((hop.namespace, hop.namespace.links.get(&hop.checkpoint.output)?)));
+    let next_hop = routed.map_or(Ok(Some(headers.destination.ip())), routing::next_hop)?;
+    let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
+
+    if let Some(cause) = examine_segment(host, [sender, receiver], headers.length) {
+        return Ok(cause);
+    }
+    if let Some(sender) = sender
+        && let Some(next_hop) = next_hop
+        && let Some(cause) = examine_neighbour(sender, next_hop, receiver)?
+    {
+        return Ok(cause);
+    }
+
+    // For a bridged frame, only the bridge's own checkpoint names the port. `br_netfilter` adds two hops after it.
+    let at_port =
+        path.iter().rev().take(3).find(|hop| hop.is_at(Layer::Bridge, HookPoint::Postrouting, Position::Last));
+    let checkpoint = at_port.unwrap_or(last).checkpoint;
+    let index = if last.is_leaving() { checkpoint.output } else { checkpoint.input };
+    let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
+    let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
+
+    if receiver.is_some() || !last.is_leaving() {
+        let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
+        return Ok(Cause::new(CauseKind::Untraced, text));
+    }
+    if is_tunnel && !last.is_tunnelled {
+        let text =
+            format!("the tunnel {place} sends nothing: it lacks a forwarding entry, or a route to the other host");
+        return Ok(Cause::new(CauseKind::Link, text).with_advice("`cnm status` examines the other hosts"));
+    }
+    let destination = headers.destination.ip();
+    if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
+        let route = routing::describe_exit(path)?;
+        return Ok(Cause::new(CauseKind::Routing, format!("{route} takes the packet away from {}", owner.name)));
+    }
+
+    let source = headers.source.ip();
+    let mut text = format!("the packet leaves by {place} for {destination}, and nothing returns; the trace ends there");
+    let is_routed_by_host = routed.is_some_and(|hop| hop.namespace.is_host());
+    if is_routed_by_host && namespaces[1..].iter().any(|container| container.link_with(source).is_some()) {
+        text += &format!(". It is not masqueraded, so the other side needs a route to {source}");
+    }
+    Ok(Cause::new(CauseKind::Unknown, text))
+}
+
+/// Returns why a link cannot carry a packet of this length.
+pub(super) fn find_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Cause> {
+    const IF_OPER_DOWN: u8 = 2;
+    const IF_OPER_LOWERLAYERDOWN: u8 = 3;
+    let place = format!("{} {}", link.name, namespace.place());
+    if !link.up {
+        let advice = format!("run {}: ip link set {} up", namespace.place(), link.name);
+        return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
+    }
+    if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {
+        return Some(Cause::new(CauseKind::Link, format!("the link {place} has no carrier")));
+    }
+    if length > link.mtu {
+        let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
+        return Some(Cause::new(CauseKind::Mtu, text));
+    }
+    None
+}
+
+/// Examines the sender's and the receiver's interface, and the veths, bridge and tunnel between them.
+fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u32) -> Option<Cause> {
+    let mut interfaces = Vec::from_iter(ends.into_iter().flatten());
+    let mut ports = Vec::new();
+    for (container, link) in ends.into_iter().flatten().filter(|(namespace, _)| !namespace.is_host()) {
+        let Some(veth) = host.peer_of(link) else { continue };
+        interfaces.push((host, veth));
+        if let Some(bridge) = host.links.get(&veth.master) {
+            interfaces.push((host, bridge));
+            ports.extend(veth.port);
+        } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
+            let text = format!("{}, the host's link to {}, has no bridge and no address", veth.name, container.name);
+            return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
+        }
+
+        let is_for_other_host = ends[1].is_none() && veth.master != 0;
+        if is_for_other_host {
+            let is_tunnel = |link: &&Link| link.master == veth.master && matches!(link.kind, LinkKind::Vxlan(_));
+            interfaces.extend(host.links.values().filter(is_tunnel).map(|tunnel| (host, tunnel)));
+        }
+    }
+
+    // A link that is down comes first, because it takes the carrier from its peer and its bridge.
+    interfaces.sort_by_key(|(_, link)| link.up);
+    if let Some(cause) = interfaces.iter().find_map(|(namespace, link)| find_fault(namespace, link, length)) {
+        return Some(cause);
+    }
+    if ports.len() == 2 && ports.iter().all(|port| port.isolated) {
+        let text = "the bridge ports of both containers are isolated, as the network's option icc=false or \
+                    ingressPolicy=isolated demands";
+        return Some(Cause::new(CauseKind::Option, text).with_advice(ICC_ADVICE));
+    }
+    None
+}
+
+fn has_gateway_address(host: &Namespace, link: &Link) -> bool {
+    let global = host.global_addresses();
+    host.addresses.iter().any(|(index, address)| *index == link.index && global.contains(&address.addr()))
+}
+
+/// Checks that the sender knows the MAC address of its next hop. `receiver` is the interface with that IP address.
+fn examine_neighbour(
+    (namespace, link): Interface<'_>,
+    next_hop: IpAddr,
+    receiver: Option<Interface<'_>>,
+) -> Result<Option<Cause>, Error> {
+    if link.mac.is_none() || link.name == "lo" {
+        return Ok(None);
+    }
+    let mut entries = namespace.neighbour_tables()?;
+    entries.retain(|entry| entry.link == link.index);
+    let place = format!("{} {}", link.name, namespace.place());
+
+    let Some(mac) = find_neighbour(&entries, next_hop) else {
+        let protocol = if next_hop.is_ipv6() { "neighbour discovery" } else { "ARP" };
+        let text = format!("the neighbour {next_hop} does not answer {protocol} on {place}");
+        let mut cause = Cause::new(CauseKind::Neighbour, text);
+        if let Some((other, other_link)) = receiver
+            && namespace.is_host() != other.is_host()
+            && [link, other_link].iter().any(|link| matches!(link.kind, LinkKind::Macvlan { .. }))
+        {
+            cause = cause.with_advice("a host and its macvlan containers need the network's option hostAccess");
+        }
+        return Ok(Some(cause));
+    };
+
+    if let Some((other, _)) = receiver
+        && other.links.values().all(|link| link.mac != Some(mac))
+    {
+        let text =
+            format!("the neighbour entry for {next_hop} on {place} is {mac}, which {} does not have", other.name);
+        let advice = format!("run {}: ip neighbour delete {next_hop} dev {}", namespace.place(), link.name);
+        return Ok(Some(Cause::new(CauseKind::Neighbour, text).with_advice(advice)));
+    }
+    Ok(None)
+}

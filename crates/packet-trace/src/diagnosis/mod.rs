@@ -1,0 +1,193 @@
+//! Finds out why a packet did not get further than its last hop.
+//!
+//! The last hop says which part of the kernel had the packet next: a firewall, routing, a link or a socket. Each has a
+//! submodule that reads the state of that part.
+
+mod firewall;
+mod link;
+pub(crate) mod routing;
+mod server;
+
+use std::io;
+
+use cni::Error;
+use linux::routing_table::Packet;
+use model::Link;
+use netfilter::tracer::{HookPoint, Layer, Position};
+use nix::libc::EMSGSIZE;
+
+use crate::namespace::Namespace;
+use crate::path::Hop;
+use crate::probe::{Probe, Protocol, RST, TCP_FLAGS};
+use crate::report::{Cause, CauseKind};
+use crate::steps::endpoint;
+
+/// Everything that was observed about a probe.
+pub(crate) struct Diagnosis<'a> {
+    /// The traced namespaces. The first is the host.
+    pub(crate) namespaces: &'a [&'a Namespace],
+    /// The namespace that has sent the probe. It is the host for a probe from elsewhere.
+    pub(crate) origin: &'a Namespace,
+    /// The link at which a probe from elsewhere has arrived.
+    pub(crate) arrival: Option<&'a Link>,
+    pub(crate) probe: Probe,
+    pub(crate) send_error: Option<io::Error>,
+    pub(crate) request: Vec<Hop<'a>>,
+    pub(crate) reply: Vec<Hop<'a>>,
+    /// The hops of an ICMP error about the request.
+    pub(crate) error: Vec<Hop<'a>>,
+}
+
+impl<'a> Diagnosis<'a> {
+    /// Returns why the probe or its reply did not get through, or `None` if both did.
+    pub(crate) fn find_cause(&self) -> Result<Option<Cause>, Error> {
+        if self.is_accepted() {
+            return Ok(self.examine_reply()?.map(|cause| Cause { is_for_reply: true, ..cause }));
+        }
+        let cause = match self.request.last() {
+            Some(hop) if hop.is_delivered() && !hop.is_final() => server::explain(hop, self.probe.protocol)?,
+            _ => self.explain_loss(&self.request)?,
+        };
+        Ok(Some(cause))
+    }
+
+    /// Whether the server has sent a reply other than a TCP reset.
+    pub(crate) fn is_accepted(&self) -> bool {
+        !self.reply.is_empty() && self.find_reset().is_none()
+    }
+
+    /// Returns the last hop of a UDP probe that has reached a server's socket, but got no reply.
+    pub(crate) fn silent_udp_server(&self) -> Option<&Hop<'a>> {
+        if self.probe.protocol != Protocol::Udp || !self.reply.is_empty() || !self.error.is_empty() {
+            return None;
+        }
+        self.request.last().filter(|hop| hop.is_delivered() && server::has_listener(hop, Protocol::Udp))
+    }
+
+    fn find_reset(&self) -> Option<&Hop<'a>> {
+        let hop = self.reply.iter().find(|hop| !hop.is_tunnelled)?;
+        let is_reset = self.probe.protocol == Protocol::Tcp && hop.checkpoint.headers.transport[TCP_FLAGS] & RST != 0;
+        is_reset.then_some(hop)
+    }
+
+    /// Checks that the reply returns to the client, with the addresses that the client expects.
+    fn examine_reply(&self) -> Result<Option<Cause>, Error> {
+        let Some(last) = self.reply.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
+            return self.explain_loss(&self.reply).map(Some);
+        };
+
+        let headers = self.reply.iter().rfind(|hop| !hop.is_tunnelled).unwrap_or(last).checkpoint.headers;
+        if headers.source != self.probe.destination || headers.destination != self.probe.source {
+            let text = format!(
+                "the reply goes from {} to {}, but the client expects it from {} to {}",
+                endpoint(headers.source),
+                endpoint(headers.destination),
+                endpoint(self.probe.destination),
+                endpoint(self.probe.source)
+            );
+            let advice = "the reply must pass the connection tracking that has translated the request";
+            return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(advice)));
+        }
+
+        if let Some(arrival) = self.arrival
+            && ![arrival.index, arrival.master].contains(&last.checkpoint.output)
+        {
+            let text = format!(
+                "the request has arrived at {}, but the reply takes {}; the network there may drop a packet from {}",
+                arrival.name,
+                routing::describe_exit(&self.reply)?,
+                last.checkpoint.headers.source.ip()
+            );
+            let advice = format!("route replies back through {}, by a connection mark and an `ip rule`", arrival.name);
+            return Ok(Some(Cause::new(CauseKind::Unknown, text).with_advice(advice)));
+        }
+        Ok(None)
+    }
+
+    /// Explains why a packet with this `path` was not delivered.
+    pub(crate) fn explain_loss(&self, path: &[Hop<'a>]) -> Result<Cause, Error> {
+        let Some(hop) = path.last() else { return self.explain_unsent() };
+        if hop.dropping_rule().is_some() {
+            return firewall::explain(path, hop, self.probe.protocol);
+        }
+        if let Some(cause) = self.explain_icmp_error().filter(|cause| cause.kind == CauseKind::Mtu) {
+            return Ok(cause);
+        }
+
+        match (hop.checkpoint.layer, hop.checkpoint.hook) {
+            (Layer::Ip | Layer::Bridge, _) if hop.checkpoint.position == Position::First => {
+                firewall::explain(path, hop, self.probe.protocol)
+            }
+            (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
+                routing::explain(hop, self.origin)
+            }
+            (Layer::Ip, HookPoint::Input) => {
+                Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel"))
+            }
+            _ => {
+                let cause = link::explain(path, hop, self.namespaces)?;
+                let answer = if cause.kind == CauseKind::Unknown { self.explain_answer() } else { None };
+                Ok(answer.unwrap_or(cause))
+            }
+        }
+    }
+
+    /// Explains why the probe has not even reached the first checkpoint.
+    fn explain_unsent(&self) -> Result<Cause, Error> {
+        if let Some(link) = self.arrival {
+            let text =
+                format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
+            return Ok(link::find_fault(self.origin, link, 0).unwrap_or(Cause::new(CauseKind::Unknown, text)));
+        }
+
+        let packet =
+            Packet { from: Some((self.probe.source.ip(), 0, "lo")), ..Packet::to(self.probe.destination.ip()) };
+        let Some(route) = self.origin.routing_table()?.route(packet)? else {
+            return routing::explain_refusal(self.origin, packet, self.origin);
+        };
+        let Some(error) = &self.send_error else {
+            return Ok(Cause::new(CauseKind::Unknown, "the kernel has reported nothing about the probe"));
+        };
+        if error.raw_os_error() == Some(EMSGSIZE)
+            && let Some(link) = self.origin.links.get(&route.links[0])
+            && let Some(cause) = link::find_fault(self.origin, link, self.probe.size.into())
+        {
+            return Ok(cause);
+        }
+        Ok(Cause::new(CauseKind::Untraced, format!("{} cannot send the packet: {error}", self.origin.name)))
+    }
+
+    /// Explains a TCP reset or an ICMP error from a place that is not traced.
+    fn explain_answer(&self) -> Option<Cause> {
+        let Some(reset) = self.find_reset() else { return self.explain_icmp_error() };
+        let server = reset.checkpoint.headers.source;
+        let text = format!("{server} refuses the connection: no server listens there, or a firewall rejects it");
+        Some(Cause::new(CauseKind::Refused, text))
+    }
+
+    fn explain_icmp_error(&self) -> Option<Cause> {
+        let hop = self.error.first()?;
+        let headers = hop.checkpoint.headers;
+        let [kind, code, _, _, _, _, mtu_high, mtu_low, ..] = headers.transport;
+        let sender =
+            if hop.checkpoint.input == 0 { hop.namespace.name.clone() } else { headers.source.ip().to_string() };
+
+        // The types and codes of ICMP (RFC 792) and ICMPv6 (RFC 4443).
+        use model::Family::{V4, V6};
+        let meaning = match (model::Family::of(headers.source.ip()), kind, code) {
+            (V4, 3, 4) | (V6, 2, _) => {
+                let mtu = u16::from_be_bytes([mtu_high, mtu_low]);
+                let text = format!("the packet is too large: {sender} reports an MTU of {mtu}");
+                return Some(Cause::new(CauseKind::Mtu, text).with_advice(format!("set the network's MTU to {mtu}")));
+            }
+            (V4, 3, 0) | (V6, 1, 0) => "network unreachable",
+            (V4, 3, 1) | (V6, 1, 3) => "host unreachable",
+            (V4, 3, 3) | (V6, 1, 4) => "port unreachable",
+            (V4, 3, 9 | 10 | 13) | (V6, 1, 1) => "administratively prohibited",
+            (V4, 3, _) | (V6, 1, _) => "destination unreachable",
+            (V4, 11, _) | (V6, 3, _) => "time exceeded",
+            _ => return None,
+        };
+        Some(Cause::new(CauseKind::Refused, format!("{sender} answers with the ICMP error \"{meaning}\"")))
+    }
+}

@@ -1,0 +1,116 @@
+//! Explains how a packet is routed, or why it is not.
+
+use std::net::IpAddr;
+
+use cni::Error;
+use linux::routing_table::Packet;
+use netfilter::tracer::{HookPoint, Layer, Position};
+
+use super::firewall::INTERNAL_ADVICE;
+use super::link;
+use crate::namespace::Namespace;
+use crate::path::{Hop, routed_hops};
+use crate::report::{Cause, CauseKind};
+
+/// Returns what the kernel's route lookup knows about the packet at a hop.
+fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
+    let checkpoint = hop.checkpoint;
+    let mut input = checkpoint.input;
+    if checkpoint.layer == Layer::Bridge
+        && let Some(port) = hop.namespace.links.get(&input)
+    {
+        input = port.master;
+    }
+    let name = if input == 0 { "lo" } else { hop.namespace.link_name(input) };
+    let from = Some((checkpoint.headers.source.ip(), input, name));
+    Packet { to: checkpoint.headers.destination.ip(), from, mark: checkpoint.mark }
+}
+
+/// Describes the route that has chosen the output link of a hop.
+pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
+    let link = hop.namespace.link_name(hop.checkpoint.output);
+    let mut table = hop.namespace.routing_table()?;
+    match table.route(packet_at(hop))? {
+        Some(route) if route.links == [hop.checkpoint.output] => Ok(table.describe(packet_at(hop), &route, link)?),
+        _ => Ok(format!("a route through {link}")),
+    }
+}
+
+/// Returns the hop after the last route lookup of a packet. Masquerading has not changed its source yet.
+pub(super) fn last_routed<'a, 'n>(path: &'a [Hop<'n>]) -> Option<&'a Hop<'n>> {
+    routed_hops(path).into_iter().rfind(|hop| hop.is_at(Layer::Ip, HookPoint::Postrouting, Position::First))
+}
+
+/// Describes the last route that a packet has taken.
+pub(super) fn describe_exit(path: &[Hop<'_>]) -> Result<String, Error> {
+    last_routed(path).map_or(Ok("another link".into()), describe)
+}
+
+/// Returns the neighbour that gets the packet of a hop. `None` if the route has several next hops, or if the lookup
+/// disagrees with the trace.
+pub(super) fn next_hop(hop: &Hop<'_>) -> Result<Option<IpAddr>, Error> {
+    let packet = packet_at(hop);
+    let route = hop.namespace.routing_table()?.route(packet)?;
+    Ok(route.filter(|route| route.links == [hop.checkpoint.output]).map(|route| route.gateway.unwrap_or(packet.to)))
+}
+
+/// Explains why a packet has passed the prerouting hook, but has reached neither the input nor the forward hook.
+pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error> {
+    const IPV6_FORWARDING: &str = "net/ipv6/conf/all/forwarding";
+    let namespace = hop.namespace;
+    let packet = packet_at(hop);
+    let is_local = namespace.link_with(packet.to).is_some();
+    if !is_local && !namespace.is_host() {
+        return Ok(Cause::new(
+            CauseKind::Routing,
+            format!("{} does not have the address {}", namespace.name, packet.to),
+        ));
+    }
+
+    let Some(route) = namespace.routing_table()?.route(packet)? else {
+        return explain_refusal(namespace, packet, origin);
+    };
+    if !is_local && packet.to.is_ipv6() && namespace.read_proc(&format!("sys/{IPV6_FORWARDING}")) == "0" {
+        let text = format!("the sysctl {IPV6_FORWARDING}=0 {} drops the packet to {}", namespace.place(), packet.to);
+        return Ok(Cause::new(CauseKind::Routing, text).with_advice(FORWARDING_ADVICE));
+    }
+
+    let output = namespace.links.get(&route.links[0]);
+    let fault = output.and_then(|output| link::find_fault(namespace, output, hop.checkpoint.headers.length));
+    let text = format!(
+        "{} has a route to {}, but does not route the packet; its TTL, IPsec policies and `ip rule` for ports are not \
+         examined",
+        namespace.name, packet.to
+    );
+    Ok(fault.unwrap_or(Cause::new(CauseKind::Untraced, text)))
+}
+
+const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or program that has switched it off";
+
+/// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
+pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin: &Namespace) -> Result<Cause, Error> {
+    // The kernel deletes the routes of a link that goes down.
+    let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
+    let link =
+        namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));
+    if let Some(cause) = link.filter(|link| !link.up).and_then(|link| link::find_fault(namespace, link, 0)) {
+        return Ok(cause);
+    }
+
+    let mut table = namespace.routing_table()?;
+    let reason = namespace.run(|| table.describe_refusal(packet))??;
+    let text = format!("{reason} {} drops the packet to {}", namespace.place(), packet.to);
+    if let Some(network) = &origin.internal_network {
+        let text = format!("the network {network} is internal: {text}");
+        return Ok(Cause::new(CauseKind::Option, text).with_advice(INTERNAL_ADVICE));
+    }
+
+    let cause = Cause::new(CauseKind::Routing, text);
+    Ok(match packet.from {
+        Some((source, _, link)) if reason.contains("/rp_filter=") => {
+            cause.with_advice(format!("route {source} through {link}, or relax rp_filter"))
+        }
+        _ if reason.contains("/forwarding=") => cause.with_advice(FORWARDING_ADVICE),
+        _ => cause,
+    })
+}

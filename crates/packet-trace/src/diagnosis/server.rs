@@ -1,0 +1,91 @@
+//! Explains why a delivered packet gets no reply.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cni::Error;
+use linux::routing_table::Packet;
+
+use super::routing;
+use crate::path::Hop;
+use crate::probe::Protocol;
+use crate::report::{Cause, CauseKind};
+
+/// Explains why the namespace of `hop` has not accepted a packet that has passed its firewall.
+pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
+    let namespace = hop.namespace;
+    let place = namespace.place();
+    let destination = hop.checkpoint.headers.destination;
+    let port = format!("port {}/{protocol}", destination.port());
+
+    if protocol != Protocol::Icmp && !has_listener(hop, protocol) {
+        let addresses = Vec::from_iter(listeners(hop, protocol).iter().map(IpAddr::to_string));
+        if addresses.is_empty() {
+            let unpublished =
+                if namespace.is_host() { ", and no rule redirects the packet to a container" } else { "" };
+            return Ok(Cause::new(CauseKind::Server, format!("no server listens on {port} {place}{unpublished}")));
+        }
+        let text = format!("the server for {port} {place} listens only on {}", addresses.join(" and "));
+        let any = if destination.is_ipv6() { "::" } else { "0.0.0.0" };
+        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {any}")));
+    }
+
+    let reply = Packet { from: Some((destination.ip(), 0, "lo")), ..Packet::to(hop.checkpoint.headers.source.ip()) };
+    if namespace.routing_table()?.route(reply)?.is_none() {
+        return Ok(Cause { is_for_reply: true, ..routing::explain_refusal(namespace, reply, namespace)? });
+    }
+    if protocol != Protocol::Icmp {
+        let text = format!(
+            "a server listens on {port} {place}, but does not take the packet; its backlog and socket options such as \
+             IPV6_V6ONLY are not examined"
+        );
+        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("run {place}: ss -lne --{protocol}")));
+    }
+
+    let key = if destination.is_ipv6() { "net/ipv6/icmp/echo_ignore_all" } else { "net/ipv4/icmp_echo_ignore_all" };
+    let value = namespace.read_proc(&format!("sys/{key}"));
+    Ok(Cause::new(
+        CauseKind::Server,
+        format!("{} ignores the echo request; it has the sysctl {key}={value}", namespace.name),
+    ))
+}
+
+/// Whether a socket listens on the destination address and port of a delivered packet.
+pub(super) fn has_listener(hop: &Hop<'_>, protocol: Protocol) -> bool {
+    let destination = hop.checkpoint.headers.destination.ip();
+    // A socket on `::` usually also gets IPv4 packets.
+    let is_wildcard = |address: &IpAddr| address.is_unspecified() && (address.is_ipv6() || destination.is_ipv4());
+    listeners(hop, protocol).iter().any(|address| *address == destination || is_wildcard(address))
+}
+
+/// Returns the addresses of the sockets that listen on the destination port of a delivered packet.
+fn listeners(hop: &Hop<'_>, protocol: Protocol) -> Vec<IpAddr> {
+    let port = hop.checkpoint.headers.destination.port();
+    let mut addresses = Vec::new();
+    for suffix in ["", "6"] {
+        let table = hop.namespace.read_proc(&format!("thread-self/net/{protocol}{suffix}"));
+        let sockets = table.lines().filter_map(parse_listener).filter(|socket| socket.port() == port);
+        addresses.extend(sockets.map(|socket| socket.ip()));
+    }
+    addresses.dedup();
+    addresses
+}
+
+/// Parses a line of `/proc/net/tcp` or `/proc/net/udp`. Returns the local address of a socket that has no peer.
+fn parse_listener(line: &str) -> Option<SocketAddr> {
+    let mut columns = line.split_whitespace().skip(1);
+    let (address, port) = columns.next()?.split_once(':')?;
+    if !columns.next()?.ends_with(":0000") {
+        return None;
+    }
+
+    // The address is printed as 32-bit words in the host's byte order.
+    let mut bytes = Vec::new();
+    for start in (0..address.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let address = match <[u8; 16]>::try_from(&bytes[..]) {
+        Ok(ipv6) => IpAddr::from(ipv6).to_canonical(),
+        Err(_) => IpAddr::from(<[u8; 4]>::try_from(&bytes[..]).ok()?),
+    };
+    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+}

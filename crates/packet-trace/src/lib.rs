@@ -1,0 +1,25 @@
+//! Sends probe packets, and explains where the kernel drops them. `docs/design/trace.md` describes the method.
+//!
+//! [`trace`] follows one connection for `cnm trace`. [`HostProbes`] sends the probes of `cnm status`, which stay inside
+//! the host. This crate knows no networks and no runtimes: the caller lists the containers.
+
+mod connection;
+mod diagnosis;
+mod host_probes;
+mod names;
+mod namespace;
+mod packet;
+mod path;
+mod probe;
+mod report;
+mod sender;
+mod session;
+mod steps;
+
+pub use connection::{Request, trace};
+pub use host_probes::{HostProbe, HostProbes, Observation};
+pub use names::{Resolution, resolve};
+pub use namespace::{Container, Namespace};
+pub use probe::Protocol;
+pub use report::{Cause, CauseKind, Departure, DroppingRule, Report, Step, StepKind, Verdict};
+pub use sender::Source;

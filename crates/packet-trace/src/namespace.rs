@@ -1,0 +1,172 @@
+//! The network namespace of the host or a container: its links, addresses, routes and neighbours.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, UdpSocket};
+use std::{fs, io};
+
+use cni::{Code, Error};
+use ipnet::IpNet;
+use linux::neighbour::{self, Entry, ListedEntry};
+use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
+use linux::{Linux, Sandbox};
+use model::{Kernel, Link, LinkKind, Mac, Netns};
+use netfilter::tracer::{MatchedRule, RulePrinter};
+use netlink::Netlink;
+
+/// A container, pod or sandbox on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Container {
+    /// The name by which the user knows the container.
+    pub name: String,
+    /// The path of the container's network namespace.
+    pub netns: String,
+    /// The container's addresses in all its networks.
+    pub addresses: Vec<IpAddr>,
+    /// The name of the container's network, if all its networks are internal.
+    pub internal_network: Option<String>,
+}
+
+/// An opened network namespace. Its links and addresses are read once.
+#[derive(Debug)]
+pub struct Namespace {
+    /// `the host`, or the name of the container.
+    pub(crate) name: String,
+    /// `None` for the host.
+    sandbox: Option<Sandbox>,
+    pub(crate) internal_network: Option<String>,
+    /// The links, by index.
+    pub links: BTreeMap<u32, Link>,
+    /// Each address with the index of its link.
+    pub addresses: Vec<(u32, IpNet)>,
+    printer: RefCell<RulePrinter>,
+}
+
+impl Namespace {
+    /// Opens the host's network namespace.
+    pub fn host() -> Result<Self, Error> {
+        let mut kernel = Linux::open(None)?;
+        Ok(Self::new("the host", kernel.select_links(&|_| true)?, kernel.all_addresses(Netns::Host)?))
+    }
+
+    /// Opens a container's network namespace.
+    pub fn of(container: &Container) -> Result<Self, Error> {
+        let Container { name, netns, .. } = container;
+        let open = || {
+            Sandbox::open(netns).map_err(|error| {
+                Error::new(Code::InvalidNetns, format!("cannot open the network namespace {netns} of {name}: {error}"))
+            })
+        };
+        let mut kernel = Linux::open(Some(open()?))?;
+        let namespace = Self::new(name, kernel.links(Netns::Sandbox, 0)?, kernel.all_addresses(Netns::Sandbox)?);
+        Ok(Self { sandbox: Some(open()?), internal_network: container.internal_network.clone(), ..namespace })
+    }
+
+    fn new(name: &str, links: Vec<Link>, addresses: Vec<(u32, IpNet)>) -> Self {
+        let links = links.into_iter().map(|link| (link.index, link)).collect();
+        Self { name: name.into(), sandbox: None, internal_network: None, links, addresses, printer: RefCell::default() }
+    }
+
+    pub(crate) const fn is_host(&self) -> bool {
+        self.sandbox.is_none()
+    }
+
+    /// Returns `on the host` or `in NAME`, for a sentence.
+    pub(crate) fn place(&self) -> String {
+        format!("{} {}", if self.is_host() { "on" } else { "in" }, self.name)
+    }
+
+    /// Runs `work` in this network namespace.
+    pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> Result<T, Error> {
+        match &self.sandbox {
+            Some(sandbox) => Ok(sandbox.run(work)?),
+            None => Ok(work()),
+        }
+    }
+
+    pub(crate) fn link_name(&self, index: u32) -> &str {
+        self.links.get(&index).map_or("?", |link| &link.name)
+    }
+
+    /// Returns the link that has this address.
+    #[must_use]
+    pub fn link_with(&self, address: IpAddr) -> Option<&Link> {
+        let (index, _) = self.addresses.iter().find(|(_, own)| own.addr() == address)?;
+        self.links.get(index)
+    }
+
+    /// Returns the link whose subnet contains this address.
+    #[must_use]
+    pub fn link_to_neighbour(&self, address: IpAddr) -> Option<&Link> {
+        let (index, _) = self.addresses.iter().find(|(_, own)| own.contains(&address))?;
+        self.links.get(index)
+    }
+
+    /// Returns this namespace's end of a veth pair whose other end is `veth`.
+    pub(crate) fn peer_of(&self, veth: &Link) -> Option<&Link> {
+        self.links.get(&veth.parent).filter(|peer| veth.kind == LinkKind::Veth && peer.parent == veth.index)
+    }
+
+    /// Returns the addresses that other machines could use: all except loopback and IPv6 link-local addresses.
+    #[must_use]
+    pub fn global_addresses(&self) -> Vec<IpAddr> {
+        let mut addresses = Vec::from_iter(self.addresses.iter().map(|(_, address)| address.addr()));
+        addresses.retain(|address| !address.is_loopback());
+        addresses.retain(|address| !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()));
+        addresses
+    }
+
+    pub(crate) fn routing_table(&self) -> Result<RoutingTable, Error> {
+        Ok(self.run(RoutingTable::open)??)
+    }
+
+    /// Looks up the route of a local packet to `destination`.
+    pub fn route_to(&self, destination: IpAddr) -> Result<Option<ChosenRoute>, Error> {
+        Ok(self.routing_table()?.route(Packet::to(destination))?)
+    }
+
+    /// Returns the source address that the kernel chooses for `destination`. `None` if there is no route.
+    #[must_use]
+    pub fn source_towards(&self, destination: IpAddr) -> Option<IpAddr> {
+        Some(self.connect_udp(destination, 9).and_then(|socket| socket.local_addr()).ok()?.ip())
+    }
+
+    /// Opens a UDP socket for one peer. That sends no packet.
+    pub(crate) fn connect_udp(&self, address: IpAddr, port: u16) -> io::Result<UdpSocket> {
+        let any = if address.is_ipv6() { IpAddr::from([0u8; 16]) } else { IpAddr::from([0u8; 4]) };
+        let socket = self.run(|| UdpSocket::bind((any, 0))).map_err(io::Error::other)??;
+        socket.connect((address, port))?;
+        Ok(socket)
+    }
+
+    /// Reads a file below `/proc` as this namespace sees it. Returns an empty string if that fails.
+    pub(crate) fn read_proc(&self, path: &str) -> String {
+        let text = self.run(|| fs::read_to_string(format!("/proc/{path}")).unwrap_or_default());
+        text.unwrap_or_default().trim().to_owned()
+    }
+
+    /// Whether a table of the legacy iptables is loaded for the family of `address`.
+    pub(crate) fn has_legacy_iptables(&self, address: IpAddr) -> bool {
+        let file = if address.is_ipv6() { "ip6_tables_names" } else { "ip_tables_names" };
+        !self.read_proc(&format!("thread-self/net/{file}")).is_empty()
+    }
+
+    /// Lists the resolved neighbours, and the forwarding entries of bridges and VXLAN devices.
+    pub(crate) fn neighbour_tables(&self) -> Result<Vec<ListedEntry>, Error> {
+        let listed = self.run(|| neighbour::list_all(&mut Netlink::open(netlink::ROUTE)?))?;
+        listed.map_err(|refusal| model::KernelError::new("list neighbours", refusal.errno, refusal.message).into())
+    }
+
+    /// Returns a firewall rule as iptables or nft prints it.
+    pub(crate) fn print_rule(&self, rule: &MatchedRule) -> Result<String, Error> {
+        self.run(|| self.printer.borrow_mut().print(rule))
+    }
+}
+
+/// Returns the MAC address that the neighbour `entries` have for `address`.
+pub(crate) fn find_neighbour(entries: &[ListedEntry], address: IpAddr) -> Option<Mac> {
+    entries.iter().find_map(|listed| match listed.entry {
+        Entry::Neighbour { ip, mac } if ip == address => Some(mac),
+        _ => None,
+    })
+}

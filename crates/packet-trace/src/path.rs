@@ -1,0 +1,68 @@
+//! The way of one packet through the traced network namespaces.
+
+use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
+
+use crate::namespace::Namespace;
+
+/// A checkpoint that a packet has reached, and the rules that have matched before the next checkpoint.
+#[derive(Debug, Clone)]
+pub(crate) struct Hop<'a> {
+    pub(crate) namespace: &'a Namespace,
+    pub(crate) checkpoint: Checkpoint,
+    /// Whether the checkpoint describes the VXLAN packet around the traced packet.
+    pub(crate) is_tunnelled: bool,
+    pub(crate) rules: Vec<MatchedRule>,
+}
+
+impl Hop<'_> {
+    pub(crate) fn is_at(&self, layer: Layer, hook: HookPoint, position: Position) -> bool {
+        self.checkpoint.layer == layer && self.checkpoint.hook == hook && self.checkpoint.position == position
+    }
+
+    /// Whether the packet has passed the input hook, so that a socket can get it.
+    pub(crate) fn is_delivered(&self) -> bool {
+        !self.is_tunnelled && self.is_at(Layer::Ip, HookPoint::Input, Position::Last)
+    }
+
+    /// Whether the packet has passed the postrouting hook, so that the output link gets it.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.checkpoint.hook == HookPoint::Postrouting && self.checkpoint.position == Position::Last
+    }
+
+    /// Returns the rule or policy that has dropped the packet after this checkpoint.
+    pub(crate) fn dropping_rule(&self) -> Option<&MatchedRule> {
+        self.rules.last().filter(|rule| rule.action == Action::Drop)
+    }
+
+    /// Whether the packet's way is known to end here.
+    pub(crate) fn is_final(&self) -> bool {
+        self.checkpoint.is_stopped || self.dropping_rule().is_some()
+    }
+}
+
+/// Appends an event to the hops of one packet in one network namespace.
+pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, event: Event, is_tunnelled: bool) {
+    match (event, hops.last_mut()) {
+        (Event::Checkpoint(checkpoint), _) => hops.push(Hop { namespace, checkpoint, is_tunnelled, rules: Vec::new() }),
+        (Event::Rule(rule), Some(hop)) => hop.rules.push(rule),
+        (Event::Rule(_), None) => {}
+    }
+}
+
+/// Returns the hops at which the packet was routed, and not bridged. `br_netfilter` calls the IP hooks for bridged
+/// frames, too: from inside the bridge's forward hook, and after the bridge's postrouting hook.
+pub(crate) fn routed_hops<'a, 'n>(path: &'a [Hop<'n>]) -> Vec<&'a Hop<'n>> {
+    let mut routed = Vec::new();
+    let mut is_bridged = false;
+    for hop in path {
+        match (hop.checkpoint.layer, hop.checkpoint.hook) {
+            (Layer::Bridge, HookPoint::Forward) => is_bridged = true,
+            (Layer::Ip, HookPoint::Prerouting | HookPoint::Output) => is_bridged = false,
+            _ => {}
+        }
+        if hop.checkpoint.layer == Layer::Ip && !is_bridged {
+            routed.push(hop);
+        }
+    }
+    routed
+}

@@ -1,0 +1,248 @@
+//! The packets of a probe, and the patterns by which the firewall recognises them.
+//!
+//! NAT may change every address and port. So a probe carries a random id where NAT leaves it alone, and where a reply
+//! repeats it: in TCP's sequence number, in the data of an echo request, or in the name of a DNS query.
+
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+
+use netfilter::Connection;
+use netfilter::tracer::{Headers, Pattern, Stop};
+
+use crate::packet::{TCP, UDP, ip_packet, udp_packet};
+
+pub(crate) const SYN: u8 = 0x02;
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const ACK: u8 = 0x10;
+
+// Offsets from the start of the transport header.
+const DESTINATION_PORT: u32 = 2;
+const TCP_SEQUENCE: u32 = 4;
+const TCP_ACKNOWLEDGEMENT: u32 = 8;
+pub(crate) const TCP_FLAGS: usize = 13;
+const TCP_WINDOW: usize = 14;
+const ICMP_TYPE: u32 = 0;
+const ICMP_DATA: u32 = 8;
+const DNS_FLAGS: u32 = 10;
+const DNS_FIRST_LABEL: u32 = 21;
+/// The IP packet inside a VXLAN packet, after the headers of UDP, VXLAN and Ethernet.
+const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
+
+/// The first byte of the flags in a recursive DNS query, and in its response.
+const DNS_QUERY: u8 = 0x01;
+const DNS_RESPONSE: u8 = 0x81;
+/// The TCP window of the probe with the number 0.
+const FIRST_WINDOW: u16 = 32768;
+
+/// The protocol of a probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// A SYN. The handshake is never completed, so the server program does not notice it.
+    Tcp,
+    /// A DNS query for a name that does not exist, so that at least DNS servers reply.
+    Udp,
+    /// An echo request.
+    Icmp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_ascii_lowercase())
+    }
+}
+
+/// What a traced packet is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Request,
+    Reply,
+    /// An ICMP error about the request.
+    Error,
+    /// A TCP reset or an ICMP error in response to the reply.
+    Abort,
+}
+
+/// A pattern for the tracer, and what its packets are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Signature {
+    pub(crate) role: Role,
+    /// Whether the pattern matches the VXLAN packet around the packet with this role.
+    pub(crate) is_tunnelled: bool,
+    pub(crate) pattern: Pattern,
+}
+
+/// The first packet of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Probe {
+    pub(crate) protocol: Protocol,
+    pub(crate) source: SocketAddr,
+    pub(crate) destination: SocketAddr,
+    pub(crate) id: u32,
+    /// Distinguishes TCP and UDP probes that have the same id.
+    pub(crate) number: u16,
+    /// The length to which a UDP or ICMP packet is padded.
+    pub(crate) size: u16,
+}
+
+/// Returns a random number.
+pub(crate) fn random() -> u32 {
+    RandomState::new().hash_one(()) as u32
+}
+
+/// Returns a random port above Linux's default range for clients, so that a real connection is unlikely to have it.
+pub(crate) fn random_port() -> u16 {
+    61_000 + random() as u16 % 4_000
+}
+
+impl Probe {
+    /// Builds the IP packet that opens the connection.
+    pub(crate) fn request(&self) -> Vec<u8> {
+        match self.protocol {
+            Protocol::Tcp => self.tcp(self.id, 0, SYN),
+            Protocol::Udp => self.dns(DNS_QUERY),
+            Protocol::Icmp => {
+                let id = self.id.to_be_bytes();
+                let echo = [[self.echo_request_type(), 0, 0, 0], id, id].concat();
+                ip_packet(self.source.ip(), self.destination.ip(), self.icmp(), self.pad(echo, 0))
+            }
+        }
+    }
+
+    /// Builds the reply of a TCP or UDP server that has received the probe with these headers.
+    pub(crate) fn reply_to(&self, headers: &Headers) -> Vec<u8> {
+        let reversed = Self { source: headers.destination, destination: headers.source, size: 0, ..*self };
+        match self.protocol {
+            Protocol::Tcp => reversed.tcp(!self.id, self.id.wrapping_add(1), SYN | ACK),
+            _ => reversed.dns(DNS_RESPONSE),
+        }
+    }
+
+    /// Builds the TCP reset that makes the server forget the probe.
+    pub(crate) fn reset(&self) -> Vec<u8> {
+        self.tcp(self.id.wrapping_add(1), 0, RST)
+    }
+
+    /// Returns the probe's connection, as conntrack knows it. `None` for ICMP.
+    pub(crate) fn connection(&self) -> Option<Connection> {
+        let protocol = match self.protocol {
+            Protocol::Tcp => model::Protocol::Tcp,
+            Protocol::Udp => model::Protocol::Udp,
+            Protocol::Icmp => return None,
+        };
+        Some(Connection { protocol, source: self.source, destination: self.destination })
+    }
+
+    /// Whether a traced packet has the `number` of this probe.
+    pub(crate) fn has_number_of(&self, headers: &Headers) -> bool {
+        const DNS_ID: usize = 8;
+        let offset = if self.protocol == Protocol::Tcp { TCP_WINDOW } else { DNS_ID };
+        headers.transport[offset..offset + 2] == self.encoded_number()
+    }
+
+    /// Returns the signatures of the probe, and of every packet that it can cause.
+    pub(crate) fn signatures(&self) -> Vec<Signature> {
+        let id = self.id.to_be_bytes().to_vec();
+        let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
+        let request = match self.protocol {
+            Protocol::Tcp => pattern(TCP, [(TCP_SEQUENCE, id.clone())]),
+            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_FLAGS, vec![DNS_QUERY])]),
+            Protocol::Icmp => {
+                pattern(self.icmp(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
+            }
+        };
+        // The patterns of UDP and ICMP replies also match the request, so the request's pattern must come first.
+        let reply = match self.protocol {
+            Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
+            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label())]),
+            Protocol::Icmp => pattern(self.icmp(), [(ICMP_DATA, id)]),
+        };
+
+        let plain = |role, pattern| Signature { role, is_tunnelled: false, pattern };
+        let mut signatures = Vec::new();
+        if self.protocol == Protocol::Udp {
+            // Only DNS servers repeat the id. The replies of other servers are recognised by their destination.
+            let to_port = pattern(UDP, [(DESTINATION_PORT, self.source.port().to_be_bytes().to_vec())]);
+            signatures.push(plain(Role::Reply, Pattern { destination: Some(self.source.ip()), ..to_port }));
+        }
+        for (role, error_role, pattern) in [(Role::Request, Role::Error, request), (Role::Reply, Role::Abort, reply)] {
+            signatures.push(plain(error_role, self.enclose(&pattern, self.icmp(), ICMP_DATA)));
+            signatures.push(Signature {
+                role,
+                is_tunnelled: true,
+                pattern: self.enclose(&pattern, UDP, VXLAN_INNER_PACKET),
+            });
+            signatures.push(plain(role, pattern));
+        }
+        if self.protocol == Protocol::Tcp {
+            signatures.push(plain(Role::Abort, pattern(TCP, [(TCP_SEQUENCE, next_sequence)])));
+        }
+        signatures
+    }
+
+    /// Returns the pattern of a packet of `protocol` that contains an IP packet with the pattern `inner` at `offset`.
+    fn enclose(&self, inner: &Pattern, protocol: u8, offset: u32) -> Pattern {
+        let start = offset + u32::from(self.ip_header_length());
+        pattern(protocol, inner.fields.iter().map(|(offset, bytes)| (start + offset, bytes.clone())))
+    }
+
+    fn tcp(&self, sequence: u32, acknowledgement: u32, flags: u8) -> Vec<u8> {
+        /// The option `mss 1460`. Some firewalls drop a SYN without it.
+        const MSS: [u8; 4] = [2, 4, 0x05, 0xb4];
+        const HEADER_WORDS: u8 = 6;
+        let mut segment = [self.source.port(), self.destination.port()].map(u16::to_be_bytes).concat();
+        segment.extend(sequence.to_be_bytes());
+        segment.extend(acknowledgement.to_be_bytes());
+        segment.extend([HEADER_WORDS << 4, flags]);
+        segment.extend(self.encoded_number());
+        // The checksum and the urgent pointer.
+        segment.extend([0; 4]);
+        segment.extend(MSS);
+        ip_packet(self.source.ip(), self.destination.ip(), TCP, segment)
+    }
+
+    /// Builds a DNS message with the question `ID.invalid IN A`.
+    fn dns(&self, flags: u8) -> Vec<u8> {
+        const UDP_HEADER_LENGTH: u16 = 8;
+        let mut message = self.encoded_number().to_vec();
+        // The flags, one question and no records.
+        message.extend([flags, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+        message.push(self.label().len() as u8);
+        message.extend(self.label());
+        message.extend(b"\x07invalid\0\0\x01\0\x01");
+        udp_packet(self.source, self.destination, &self.pad(message, UDP_HEADER_LENGTH))
+    }
+
+    /// Appends zeros, so that the IP packet gets the probe's size. `header_length` counts the transport header, if
+    /// `data` lacks it.
+    fn pad(&self, mut data: Vec<u8>, header_length: u16) -> Vec<u8> {
+        let length = self.size.saturating_sub(self.ip_header_length() + header_length);
+        data.resize(data.len().max(length.into()), 0);
+        data
+    }
+
+    fn encoded_number(&self) -> [u8; 2] {
+        (FIRST_WINDOW | self.number).to_be_bytes()
+    }
+
+    fn label(&self) -> Vec<u8> {
+        format!("{:08x}", self.id).into_bytes()
+    }
+
+    const fn ip_header_length(&self) -> u16 {
+        if self.source.is_ipv6() { 40 } else { 20 }
+    }
+
+    /// Returns the protocol number of ICMP or ICMPv6.
+    const fn icmp(&self) -> u8 {
+        if self.source.is_ipv6() { 58 } else { 1 }
+    }
+
+    const fn echo_request_type(&self) -> u8 {
+        if self.source.is_ipv6() { 128 } else { 8 }
+    }
+}
+
+fn pattern(protocol: u8, fields: impl IntoIterator<Item = (u32, Vec<u8>)>) -> Pattern {
+    Pattern { protocol, fields: fields.into_iter().collect(), destination: None, stop: Stop::Never }
+}

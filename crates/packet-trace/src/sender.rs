@@ -1,0 +1,171 @@
+//! Sends a probe from a container or the host, or makes it arrive from another machine.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use cni::Error;
+use linux::Injector;
+use linux::neighbour::Entry;
+use model::{Link, LinkKind, Mac, Vxlan, is_endpoint_group, is_shared_group};
+use netfilter::tracer::Stop;
+use nix::libc::IPPROTO_RAW;
+use socket2::{Domain, Socket, Type};
+
+use crate::namespace::{Container, Namespace, find_neighbour};
+use crate::packet::udp_packet;
+use crate::probe::{Role, Signature, random_port};
+
+/// Where a probe comes from.
+#[derive(Debug, Clone)]
+pub enum Source {
+    /// This host, optionally with one of its addresses.
+    Host(Option<IpAddr>),
+    /// A container on this host, optionally with one of its addresses.
+    Container(Container, Option<IpAddr>),
+    /// Another machine. The probe is created on this host, and its reply does not leave.
+    Elsewhere {
+        /// The machine's address.
+        address: IpAddr,
+        /// The host's interface at which the probe arrives, if the user has named one.
+        interface: Option<String>,
+    },
+}
+
+/// Sends a complete IP packet from a network namespace. The inner error is the kernel's reason for refusing it.
+pub(crate) fn send_raw(
+    namespace: &Namespace,
+    source: IpAddr,
+    destination: IpAddr,
+    packet: &[u8],
+) -> Result<io::Result<()>, Error> {
+    let destination = SocketAddr::new(destination, 0);
+    let socket =
+        namespace.run(|| Socket::new(Domain::for_address(destination), Type::RAW, Some(IPPROTO_RAW.into())))?;
+    let socket = socket.map_err(|error| {
+        Error::internal(format!("cannot open a raw socket: {error}")).with_details("tracing needs CAP_NET_RAW")
+    })?;
+    // Policy routing rules see the socket's address, not the address in the packet.
+    let bound = socket.bind(&SocketAddr::new(source, 0).into());
+    Ok(bound.and_then(|()| socket.send_to(packet, &destination.into())).map(drop))
+}
+
+/// The place at which the packets of another machine arrive.
+pub(crate) struct Arrival<'a> {
+    pub(crate) namespace: &'a Namespace,
+    pub(crate) link: &'a Link,
+    tunnel: Option<Tunnel>,
+    injector: Injector,
+}
+
+/// The VXLAN tunnel through which another host sends a packet.
+struct Tunnel {
+    device: Vxlan,
+    peer: SocketAddr,
+    source_mac: Mac,
+    destination_mac: Mac,
+}
+
+impl<'a> Arrival<'a> {
+    /// Finds out where a packet from `source` to `destination` arrives. `target` is the container that has the address
+    /// `destination`, and `interface` is the user's choice.
+    pub(crate) fn open(
+        host: &'a Namespace,
+        target: Option<&'a Namespace>,
+        source: IpAddr,
+        destination: IpAddr,
+        interface: Option<&str>,
+    ) -> Result<Self, Error> {
+        let at = |namespace: &'a Namespace, link, tunnel| {
+            Ok(Self { namespace, link, tunnel, injector: namespace.run(Injector::open)?? })
+        };
+        if let Some(name) = interface {
+            let link = host.links.values().find(|link| link.name == name);
+            let missing = Error::config(format!("--interface: the host has no interface {name}"));
+            return at(host, link.ok_or(missing.with_details("`ip link` lists the interfaces"))?, None);
+        }
+        if let Some(tunnel) = find_tunnel(host, target, source, destination)? {
+            return at(host, find_uplink(host, tunnel.peer.ip(), tunnel.device.local)?, Some(tunnel));
+        }
+
+        // The host does not route the packets of a container that is directly on the sender's network, as with macvlan.
+        if let Some(target) = target
+            && let Some(link) = target.link_with(destination)
+            && let Some(route) = target.route_to(source)?
+            && (host.peer_of(link).is_none() || is_bridged_to(host, link, route.gateway))
+        {
+            return at(target, link, None);
+        }
+        at(host, find_uplink(host, source, destination)?, None)
+    }
+
+    pub(crate) fn inject(&mut self, packet: &[u8]) -> Result<(), Error> {
+        const VALID_VNI: u32 = 0x0800_0000;
+        let Some(Tunnel { device, peer, source_mac, destination_mac }) = &self.tunnel else {
+            return Ok(self.injector.inject(self.link, packet)?);
+        };
+        let mut data = [VALID_VNI, device.vni << 8].map(u32::to_be_bytes).concat();
+        data.extend(Injector::frame(*source_mac, *destination_mac, packet));
+        Ok(self.injector.inject(self.link, &udp_packet(*peer, (device.local, device.port).into(), &data))?)
+    }
+
+    /// Says where a packet ends in the namespace of the arrival: the other machine must not get answers to a probe that
+    /// it has not sent.
+    pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
+        let is_answer = matches!(signature.role, Role::Reply | Role::Error);
+        if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
+    }
+}
+
+/// Whether a container's `veth` leads to a bridge, and its next hop is not the host. `gateway` is `None` for a
+/// destination on the same link.
+fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool {
+    host.peer_of(veth).is_some_and(|peer| peer.master != 0)
+        && gateway.is_none_or(|gateway| host.link_with(gateway).is_none())
+}
+
+/// Returns the host's link at which a packet from `source` to `destination` arrives: the link to the sender's subnet,
+/// or else the uplink that has the destination address, or else the link of the route back to the sender.
+pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr) -> Result<&Link, Error> {
+    let is_uplink = |link: &&Link| {
+        link.name != "lo"
+            && link.kind != LinkKind::Dummy
+            && !is_shared_group(link.group)
+            && !is_endpoint_group(link.group)
+    };
+    let by_route = host.route_to(source)?.and_then(|route| host.links.get(&route.links[0]));
+    host.link_to_neighbour(source).or(host.link_with(destination).filter(is_uplink)).or(by_route).ok_or_else(|| {
+        Error::config(format!("the host has no route to {source}, so it is unknown where its packets arrive"))
+            .with_details("name the interface with --interface")
+    })
+}
+
+/// Finds the tunnel to `source` in the host's neighbour and forwarding tables.
+fn find_tunnel(
+    host: &Namespace,
+    target: Option<&Namespace>,
+    source: IpAddr,
+    destination: IpAddr,
+) -> Result<Option<Tunnel>, Error> {
+    let entries = host.neighbour_tables()?;
+    let gateway = host.route_to(source)?.and_then(|route| route.gateway);
+    let Some(source_mac) = find_neighbour(&entries, source).or_else(|| find_neighbour(&entries, gateway?)) else {
+        return Ok(None);
+    };
+
+    Ok(entries.iter().find_map(|listed| {
+        let Entry::Tunnel { mac, vtep } = listed.entry else { return None };
+        let link = host.links.get(&listed.link)?;
+        let LinkKind::Vxlan(device) = &link.kind else { return None };
+        if mac != source_mac || device.local.is_unspecified() {
+            return None;
+        }
+
+        // In an overlay, the frame is for a container or for the bridge. A routed tunnel has no bridge.
+        let bridge = host.links.get(&link.master);
+        let is_on_bridge = |veth: &&Link| host.peer_of(veth).is_some_and(|peer| peer.master == link.master);
+        let container = target.and_then(|target| target.link_with(destination)).filter(is_on_bridge);
+        let receiver = bridge.map_or(link, |bridge| container.unwrap_or(bridge));
+        let peer = SocketAddr::new(vtep, random_port());
+        Some(Tunnel { device: *device, peer, source_mac, destination_mac: receiver.mac? })
+    }))
+}

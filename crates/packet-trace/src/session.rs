@@ -1,0 +1,114 @@
+//! Traces the packets of a probe in several network namespaces at once.
+
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
+
+use cni::Error;
+use netfilter::tracer::{Event, HookPoint, Pattern, Stop, Tracer};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use crate::namespace::Namespace;
+use crate::path::{Hop, record};
+use crate::probe::{Role, Signature};
+
+/// The tracers for one set of signatures.
+pub(crate) struct Session<'a> {
+    signatures: Vec<Signature>,
+    traced: Vec<TracedNamespace<'a>>,
+    /// What this kernel cannot trace.
+    pub(crate) blind: Vec<String>,
+}
+
+struct TracedNamespace<'a> {
+    namespace: &'a Namespace,
+    tracer: Tracer,
+    /// Each event with the index of its packet's signature.
+    events: Vec<(usize, Event)>,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) const fn new(signatures: Vec<Signature>) -> Self {
+        Self { signatures, traced: Vec::new(), blind: Vec::new() }
+    }
+
+    /// Begins to trace a network namespace. `stop` says where the packets of each signature end.
+    pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
+        let patterns =
+            self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
+        let mut tracer = namespace.run(|| Tracer::start(patterns.collect()))??;
+        if namespace.is_host()
+            && let Err(error) = tracer.watch_bridges()
+        {
+            self.blind.push(format!("the inside of bridges: {error}"));
+        }
+        // Leave out the veths of containers, because a host may have thousands.
+        let links = namespace.links.values().filter(|link| !model::is_endpoint_group(link.group));
+        let devices = Vec::from_iter(links.map(|link| link.name.clone()));
+        if let Err(error) = tracer.watch_ingress(&devices) {
+            self.blind.push(format!("the ingress hook of devices: {error}"));
+        }
+        self.traced.push(TracedNamespace { namespace, tracer, events: Vec::new() });
+        Ok(())
+    }
+
+    /// Collects events until `is_done` returns true, but at most for `timeout`. Returns the last result of `is_done`.
+    pub(crate) fn wait(&mut self, timeout: Duration, is_done: &dyn Fn(&Self) -> bool) -> Result<bool, Error> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            self.read()?;
+            if is_done(self) {
+                // A tracer that was read first may have got earlier events of the same packet meanwhile.
+                return self.read().map(|()| true);
+            }
+            if remaining.is_zero() {
+                return Ok(false);
+            }
+
+            let sockets = self.traced.iter().map(|traced| PollFd::new(traced.tracer.as_fd(), PollFlags::POLLIN));
+            let timeout = PollTimeout::try_from(remaining + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
+            // Ignore EINTR. The next read reports errors of the sockets.
+            let _ = poll(&mut Vec::from_iter(sockets), timeout);
+        }
+    }
+
+    fn read(&mut self) -> Result<(), Error> {
+        for traced in &mut self.traced {
+            traced.events.extend(traced.tracer.read()?);
+        }
+        Ok(())
+    }
+
+    /// Forgets the collected events.
+    pub(crate) fn clear(&mut self) {
+        self.traced.iter_mut().for_each(|traced| traced.events.clear());
+    }
+
+    /// Returns the hops of the packet with this role, in order.
+    ///
+    /// Events have no timestamps. But a packet always leaves a container before it passes the host, and enters a
+    /// container afterwards.
+    pub(crate) fn path(&self, role: Role) -> Vec<Hop<'a>> {
+        let mut sent = Vec::new();
+        let mut on_host = Vec::new();
+        let mut received = Vec::new();
+        for TracedNamespace { namespace, events, .. } in &self.traced {
+            let mut hops = Vec::new();
+            for (index, event) in events {
+                let signature = &self.signatures[*index];
+                if signature.role == role {
+                    record(&mut hops, namespace, event.clone(), signature.is_tunnelled);
+                }
+            }
+
+            if namespace.is_host() {
+                on_host = hops;
+            } else {
+                let arrival = hops.iter().position(|hop| hop.checkpoint.hook == HookPoint::Prerouting);
+                received.extend(hops.split_off(arrival.unwrap_or(hops.len())));
+                sent.extend(hops);
+            }
+        }
+        [sent, on_host, received].concat()
+    }
+}

@@ -1,0 +1,138 @@
+//! Turns the hops of a packet into the few steps that a person wants to read.
+
+use std::net::SocketAddr;
+
+use cni::Error;
+use netfilter::tracer::{Action, HookPoint, Layer, Position};
+
+use crate::diagnosis::routing;
+use crate::namespace::Container;
+use crate::path::{Hop, routed_hops};
+use crate::report::{Step, StepKind};
+
+/// Collects the steps of a probe and its reply.
+pub(crate) struct StepList<'a> {
+    containers: &'a [Container],
+    lists_rules: bool,
+    steps: Vec<Step>,
+}
+
+/// Formats an address with its port. ICMP has the port 0, which is left out.
+pub(crate) fn endpoint(address: SocketAddr) -> String {
+    if address.port() == 0 { address.ip().to_string() } else { address.to_string() }
+}
+
+impl<'a> StepList<'a> {
+    pub(crate) fn new(containers: &'a [Container], lists_rules: bool, first: Step) -> Self {
+        Self { containers, lists_rules, steps: vec![first] }
+    }
+
+    pub(crate) fn into_steps(self) -> Vec<Step> {
+        self.steps
+    }
+
+    pub(crate) fn add_request(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
+        let routed = routed_hops(path);
+        for (index, hop) in path.iter().enumerate() {
+            let previous = path[..index].last();
+            let headers = hop.checkpoint.headers;
+            if hop.is_tunnelled && !previous.is_some_and(|previous| previous.is_tunnelled) {
+                let text = format!("in a VXLAN tunnel from {} to {}/udp", headers.source.ip(), headers.destination);
+                self.push(StepKind::Tunnel, text);
+            }
+            if let Some(previous) = previous.filter(|previous| previous.is_tunnelled == hop.is_tunnelled) {
+                self.add_translation(previous, hop)?;
+            }
+
+            // NAT and marks in the output hook can change the route of a local packet, so it is known only afterwards.
+            let has_new_route = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First)
+                || previous.is_some_and(|previous| previous.is_at(Layer::Ip, HookPoint::Output, Position::Last));
+            if has_new_route && routed.iter().any(|other| std::ptr::eq(*other, hop)) {
+                self.push(StepKind::Route, format!("routed {} by {}", hop.namespace.place(), routing::describe(hop)?));
+            }
+            if hop.is_at(Layer::Bridge, HookPoint::Forward, Position::First)
+                && let Some(port) = hop.namespace.links.get(&hop.checkpoint.input)
+            {
+                self.push(StepKind::Route, format!("bridged by {}", hop.namespace.link_name(port.master)));
+            }
+            self.add_rules(hop)?;
+            if hop.is_delivered() {
+                self.push(StepKind::Delivery, format!("delivered to {}", hop.namespace.name));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_reply(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
+        let Some(first) = path.first() else { return Ok(()) };
+        let text = match first.checkpoint.input {
+            0 => format!("{} replies", first.namespace.name),
+            link => format!("a reply arrives at {} {}", first.namespace.link_name(link), first.namespace.place()),
+        };
+        self.push(StepKind::Reply, text);
+
+        for hop in path {
+            self.add_rules(hop)?;
+            if hop.is_delivered() {
+                self.push(StepKind::Delivery, format!("the reply is delivered to {}", hop.namespace.name));
+            } else if hop.checkpoint.is_stopped {
+                let link = hop.namespace.link_name(hop.checkpoint.output);
+                self.push(StepKind::Route, format!("the reply would leave by {link}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a step for each address that has changed between two hops.
+    fn add_translation(&mut self, before: &Hop<'_>, after: &Hop<'_>) -> Result<(), Error> {
+        let old = before.checkpoint.headers;
+        let new = after.checkpoint.headers;
+        if new.destination != old.destination {
+            let mut target = endpoint(new.destination);
+            if let Some(container) = self.containers.iter().find(|one| one.addresses.contains(&new.destination.ip())) {
+                target = format!("{} ({target})", container.name);
+            }
+            self.push(StepKind::Redirection, describe_redirection(before, &target)?);
+        }
+        if new.source.ip() != old.source.ip() {
+            self.push(StepKind::Masquerading, format!("masqueraded as {}", new.source.ip()));
+        }
+        Ok(())
+    }
+
+    fn add_rules(&mut self, hop: &Hop<'_>) -> Result<(), Error> {
+        if !self.lists_rules {
+            return Ok(());
+        }
+        for rule in &hop.rules {
+            let text = hop.namespace.print_rule(rule)?;
+            self.push(StepKind::Rule, format!("[{}] {} {}: {text}", hop.namespace.name, rule.table(), rule.chain));
+        }
+        Ok(())
+    }
+
+    /// Adds a step, unless it repeats the previous step. A bridge that floods a frame forwards it several times.
+    fn push(&mut self, kind: StepKind, text: String) {
+        let step = Step { kind, text };
+        if self.steps.last() != Some(&step) {
+            self.steps.push(step);
+        }
+    }
+}
+
+/// Says who has redirected a packet to `target` after the checkpoint of `hop`.
+pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<String, Error> {
+    for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
+        let is_own =
+            rule.table_name() == "cnm" && ["publish", "ingress"].iter().any(|name| rule.chain.starts_with(name));
+        if is_own || rule.chain.starts_with("CNI-DN-") {
+            return Ok(format!("published port: redirected to {target}"));
+        }
+        let text = hop.namespace.print_rule(rule)?;
+        let is_nat = text.split(' ').any(|word| ["dnat", "redirect", "DNAT", "REDIRECT"].contains(&word));
+        if is_nat && !rule.table_name().starts_with("cnm") {
+            return Ok(format!("redirected to {target} by chain {} of table {}: {text}", rule.chain, rule.table()));
+        }
+    }
+    Ok(format!("redirected {} to {target}", hop.namespace.place()))
+}
