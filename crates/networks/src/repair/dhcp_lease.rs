@@ -1,4 +1,5 @@
-//! Follows a DHCP server that has changed the address or the routes of a container since ADD.
+//! Detects that a DHCP server has changed a container's address or routes since ADD, so that the saved result is
+//! outdated.
 
 use cni::{AddResult, Code, Error, Ip};
 use libcni::cache::Attachment;
@@ -7,12 +8,12 @@ use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::interface::addresses_of;
 
-/// CHECK found a difference.
+/// The error code with which CHECK reports a difference from the expected state.
 const DRIFT: Code = Code::Other(100);
 
-/// An attachment whose saved result is older than its lease.
+/// An attachment whose saved result no longer matches its DHCP lease.
 pub(crate) struct ChangedLease {
-    /// The attachment with the address and the routes of the lease.
+    /// The attachment, with its result updated to the lease's address and routes.
     pub(crate) attachment: Attachment,
     pub(crate) difference: Error,
 }
@@ -25,23 +26,28 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
     let ifname = &attachment.ifname;
 
     let version = network.known_version().ok()?;
-    let saved = parse_result(attachment.result.as_ref()?, version).ok()?;
-    let old = addresses_of(&saved, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4())?;
-    let new = Ip { interface: old.interface, ..lease.ips.first()?.clone() };
-    let ips = saved.ips.iter().map(|ip| if *ip == old { &new } else { ip }).cloned().collect();
-    let ipv6_routes = saved.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();
-    let current = AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..saved.clone() };
+    let saved_result = parse_result(attachment.result.as_ref()?, version).ok()?;
+    let saved_ip = addresses_of(&saved_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4())?;
+    let leased_ip = Ip { interface: saved_ip.interface, ..lease.ips.first()?.clone() };
+    let ips = saved_result.ips.iter().map(|ip| if *ip == saved_ip { &leased_ip } else { ip }).cloned().collect();
+    let ipv6_routes = saved_result.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();
+    let current_result =
+        AddResult { ips, routes: lease.routes.into_iter().chain(ipv6_routes).collect(), ..saved_result.clone() };
 
-    // Compared as they are printed: older versions of CNI have no metrics.
-    let text = current.print(version).ok()?;
-    if text == saved.print(version).ok()? {
+    // Compare the results as JSON in the network's CNI version. Older versions cannot store route metrics, so a metric
+    // must not count as a change there.
+    let current_json = current_result.print(version).ok()?;
+    if current_json == saved_result.print(version).ok()? {
         return None;
     }
-    let msg = if old.address == new.address {
+    let msg = if saved_ip.address == leased_ip.address {
         format!("the DHCP server has changed the routes of {ifname}")
     } else {
-        format!("the DHCP server has changed the address of {ifname} from {} to {}", old.address, new.address)
+        format!(
+            "the DHCP server has changed the address of {ifname} from {} to {}",
+            saved_ip.address, leased_ip.address
+        )
     };
-    let attachment = Attachment { result: Some(serde_json::from_str(&text).ok()?), ..attachment.clone() };
+    let attachment = Attachment { result: Some(serde_json::from_str(&current_json).ok()?), ..attachment.clone() };
     Some(ChangedLease { attachment, difference: Error::new(DRIFT, msg) })
 }

@@ -1,7 +1,8 @@
-//! Follows the overlays that podman creates and removes, of which it does not notify its drivers.
+//! Detects which overlays podman has created or removed, because podman does not notify its drivers of that. cnm keeps
+//! a copy of each overlay's configuration, so that it can clean up after podman has deleted the original.
 //!
-//! `cnm-ingress.path` starts `cnm repair --ingress` when podman's directory changes. systemd does not watch the
-//! directory until it has seen that command end, so it can miss a change. `cnm repair --watch` makes up for that.
+//! `cnm-ingress.path` starts `cnm repair --ingress` when podman's network directory changes. systemd does not watch the
+//! directory while that command runs, so it can miss a change. `cnm repair --watch` catches such changes.
 
 use cni::Error;
 use libcni::runtime::Runtime;
@@ -13,12 +14,12 @@ use crate::remove::{IfInUse, remove_network};
 #[derive(Debug, Default)]
 pub(crate) struct Followed {
     /// The names of the overlays that are new on this host.
-    pub(crate) created: Vec<String>,
-    /// Why the links or rules of removed overlays are still there.
-    pub(crate) kept: Vec<Error>,
+    pub(crate) new_overlays: Vec<String>,
+    /// The errors from cleaning up the overlays that podman has removed. Their links or rules may still exist.
+    pub(crate) removal_errors: Vec<Error>,
 }
 
-/// Removes the stale state of the overlays that podman has removed, and saves copies of the others.
+/// Removes the stale state of the overlays that podman has removed, and saves copies of its current overlays.
 ///
 /// # Errors
 /// If the networks cannot be read, or a copy cannot be saved.
@@ -29,17 +30,17 @@ pub(crate) fn follow(runtime: &Runtime) -> Result<Followed, Error> {
         return Ok(followed);
     }
 
-    // Read them again: the holder of the lock may have followed a later change.
+    // Read the overlays again under the lock: another process may have handled a newer change while this one waited.
     let _lock = runtime.lock_configurations()?;
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks) {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
-            followed.kept.push(error.context(format!("podman has removed the network {}, but", copy.name)));
+            followed.removal_errors.push(error.context(format!("podman has removed the network {}, but", copy.name)));
         }
     }
     for network in networks.into_iter().filter(|network| !is_saved(network)) {
         podman_copies::save(&network)?;
-        followed.created.push(network.name);
+        followed.new_overlays.push(network.name);
     }
     Ok(followed)
 }

@@ -1,8 +1,11 @@
-//! Marks the endpoints of the reference plugins that cnm has replaced, so that they are repaired.
+//! Marks the containers that the reference plugins connected before cnm replaced those plugins. The mark is an alias on
+//! the container's link, and cnm repairs only marked endpoints.
 //!
-//! A mark promises that cnm will execute the endpoint's DEL. The runtime's directory of plugins is unknown. So the
-//! driver must have been replaced after the container was connected, and no other copy of it may be left in a directory
-//! that runtimes use.
+//! An endpoint may be marked only if its runtime will call cnm for the DEL. cnm does not know which plugin directory
+//! the runtime uses, so it requires two things:
+//!
+//! - cnm has replaced the network's driver after the container was connected.
+//! - No known plugin directory still has another project's binary of that driver.
 
 use std::collections::HashMap;
 use std::fs;
@@ -36,11 +39,12 @@ const BUNDLED_PLUGINS: [&str; 8] = [
     "/usr/local/libexec/singularity/cni",
 ];
 
-/// Marks the endpoints whose DEL cnm will execute. Returns how many.
+/// Sets cnm's link alias on the reference plugins' endpoints whose DEL cnm will execute, so that they can be repaired.
+/// Returns the number of newly marked endpoints.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
-    let mut times = HashMap::new();
+    let mut replacement_times = HashMap::new();
     let mut count = 0;
     for attachment in &attachments {
         let Ok(network) = network_of(runtime, attachment) else { continue };
@@ -48,41 +52,67 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
         if driver.kind() == PluginKind::Loopback {
             continue;
         }
-        let replaced =
-            *times.entry(driver.name.clone()).or_insert_with_key(|driver| time_of_replacement(runtime, driver));
-        let is_older = runtime.cache.saved_at(attachment).zip(replaced).is_some_and(|(saved, time)| saved <= time);
-        count += usize::from(is_older && mark(&locator, attachment).is_some());
+        let replaced_at = *replacement_times
+            .entry(driver.name.clone())
+            .or_insert_with_key(|driver| time_of_replacement(runtime, driver));
+        let predates_replacement =
+            runtime.cache.saved_at(attachment).zip(replaced_at).is_some_and(|(saved, time)| saved <= time);
+        if !predates_replacement {
+            continue;
+        }
+        // Ignore an error: the endpoint stays unmarked, and the remaining endpoints can still be marked.
+        if matches!(mark_endpoint(&locator, attachment), Ok(Marking::Marked)) {
+            count += 1;
+        }
     }
     Ok(count)
 }
 
-/// When cnm has replaced the plugin `kind`. `None` if it has not, or if there is another one.
-fn time_of_replacement(runtime: &Runtime, kind: &str) -> Option<SystemTime> {
-    let mut times = Vec::new();
+/// Returns when cnm replaced the plugin with this name. Returns `None` if cnm has not replaced it, or if a plugin
+/// directory still has another project's binary of that name.
+fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
+    let mut replacement_times = Vec::new();
     let directories = runtime.path.split(':').chain(PLUGINS.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
-    for directory in directories.filter(|directory| directory.join(kind).exists()) {
-        if !is_own_binary(&directory.join(kind)).ok()? {
+    for directory in directories.filter(|directory| directory.join(name).exists()) {
+        if !is_own_binary(&directory.join(name)).ok()? {
             return None;
         }
-        // Where `cnm install` and the Debian package keep the replaced plugin.
-        let backups = [directory.join(REPLACED).join(kind), directory.join(format!("{kind}.distrib"))];
-        times.extend(backups.iter().filter_map(|backup| {
+        // `cnm install` and the Debian package move the replaced plugin to these paths, so the backup's ctime is the
+        // time of the replacement.
+        let backups = [directory.join(REPLACED).join(name), directory.join(format!("{name}.distrib"))];
+        replacement_times.extend(backups.iter().filter_map(|backup| {
             let backup = fs::symlink_metadata(backup).ok()?;
             Some(Duration::new(backup.ctime().try_into().ok()?, backup.ctime_nsec().try_into().ok()?))
         }));
     }
-    Some(SystemTime::UNIX_EPOCH + times.into_iter().max()?)
+    Some(SystemTime::UNIX_EPOCH + replacement_times.into_iter().max()?)
 }
 
-/// Sets the alias of an endpoint's link. `None` if it has one, or does not exist.
-fn mark(locator: &Locator, attachment: &Attachment) -> Option<()> {
+/// Whether [`mark_endpoint`] has set the alias of an endpoint's link.
+enum Marking {
+    Marked,
+    /// The endpoint is gone, already belongs to cnm, or its link has another alias.
+    Skipped,
+}
+
+/// Sets cnm's alias on the link of an endpoint that another project's plugin has created.
+fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, Error> {
     let endpoint = locator.locate(attachment);
-    let is_foreign = (endpoint.netns_state, endpoint.link_state) == (NetnsState::Exists, LinkState::Foreign);
-    // host-device keeps the link's name on the host in the alias.
-    let (netns, link) = endpoint.link.filter(|(_, link)| is_foreign && link.alias.is_empty())?;
+    if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
+        return Ok(Marking::Skipped);
+    }
+    let Some((netns, link)) = endpoint.link else { return Ok(Marking::Skipped) };
+    // Never overwrite an alias: `host-device` stores the link's original name there.
+    if !link.alias.is_empty() {
+        return Ok(Marking::Skipped);
+    }
 
     let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-    let mut kernel = Sandbox::at(&endpoint.netns).open().ok()?;
-    kernel.assign_sandbox_id().ok()?;
-    kernel.apply(netns, &[Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses))]).pop()?.ok()
+    let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
+    let mut kernel = Sandbox::at(&endpoint.netns).open()?;
+    kernel.assign_sandbox_id()?;
+    for result in kernel.apply(netns, &[set_alias]) {
+        result?;
+    }
+    Ok(Marking::Marked)
 }

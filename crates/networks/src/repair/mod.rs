@@ -1,4 +1,5 @@
-//! Restores what other programs have changed since containers were connected.
+//! `cnm repair`: restores the links, addresses, routes and firewall rules of connected containers, after other programs
+//! have changed them.
 
 mod dhcp_lease;
 pub(crate) mod follow_podman;
@@ -28,7 +29,7 @@ use crate::privileges::quote;
 use crate::store;
 use crate::{daemon_socket, held_ports, ingress};
 
-/// What was found and done for one attachment.
+/// The outcome of checking and repairing one attachment.
 pub enum Outcome {
     /// CHECK finds no difference.
     Intact,
@@ -38,7 +39,7 @@ pub enum Outcome {
     Disconnected,
     /// These differences were repaired, or would be in a dry run.
     Repaired(Vec<Error>),
-    /// These errors stay. What other plugins have found is repaired.
+    /// The repair failed with these errors. The differences that the network's other plugins found were still repaired.
     Failed(Vec<Error>),
 }
 
@@ -53,9 +54,9 @@ pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Res
             .for_each(|name| runtime.warn(format!("{name} did not answer, and is replaced")));
     }
     let mut attachments = runtime.attachments()?;
-    let all = attachments.clone();
+    let host_attachments = attachments.clone();
     attachments.retain(|attachment| network.map_or(!attachment.is_loopback(), |name| attachment.network == name));
-    let outcomes = repair_attachments(runtime, &attachments, &all, mode);
+    let outcomes = repair_attachments(runtime, &attachments, &host_attachments, mode);
 
     if mode != RepairMode::DryRun {
         join_ingress_networks(runtime, network)?;
@@ -63,29 +64,32 @@ pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Res
     Ok(attachments.into_iter().zip(outcomes).collect())
 }
 
-/// Repairs some of `all` attachments of the host, and returns an outcome for each.
+/// Repairs `attachments`, and returns their outcomes in the same order. `host_attachments` lists all attachments of the
+/// host. It is needed to order the default routes of a sandbox that is in several networks.
 pub(crate) fn repair_attachments(
     runtime: &Runtime,
     attachments: &[Attachment],
-    all: &[Attachment],
+    host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
     // COMPAT(0.1.0-beta): find outdated rules now, because a network's first REPAIR marks them as upgraded.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
-    // One container of each network comes first: that restores what all of them share.
-    let mut networks = HashSet::new();
-    // Whoever has a port gets it again, before those that wait for it.
+
+    // If several containers publish the same host port, the oldest one must get the port back. So the containers that
+    // wait for a port are repaired last, one at a time.
     let waiting = held_ports::waiting(runtime, attachments);
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !waiting.contains(index)).collect();
-    order.sort_by_cached_key(|&index| !networks.insert(&attachments[index].network));
+    // Begin with one container of each network, because its repair restores the links and rules that all share.
+    let mut seen_networks = HashSet::new();
+    order.sort_by_cached_key(|&index| !seen_networks.insert(&attachments[index].network));
 
     let locator = Locator::default();
     let repair_one = |runtime: &Runtime, &index: &usize| {
         let attachment = &attachments[index];
         let mode = if outdated.contains(attachment.network.as_str()) { RepairMode::Everything } else { mode };
-        match repair_attachment(runtime, &locator, attachment, all, mode) {
-            // What DEL has removed is no difference.
+        match repair_attachment(runtime, &locator, attachment, host_attachments, mode) {
+            // The saved result is gone, so a concurrent DEL has caused whatever CHECK found.
             _ if !runtime.cache.contains(attachment) => Outcome::Disconnected,
             Ok(report) => report.into(),
             Err(error) => Outcome::Failed(vec![error]),
@@ -114,25 +118,26 @@ impl From<RepairReport> for Outcome {
 /// Returns the networks whose firewall rules still have the layout of 0.1.0-alpha or 0.1.0-beta.
 fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     let mut networks: HashSet<&str> = attachments.iter().map(|attachment| attachment.network.as_str()).collect();
-    // If the rules cannot be read, the plugins report it.
+    // Ignore errors: if the rules cannot be read, the plugins report that during the repair.
     if let Ok(mut host) = Linux::open(None) {
         networks.retain(|network| host.firewall().has_outdated_rules(network).unwrap_or(false));
     }
     networks
 }
 
-/// Advertises the overlays that were created while `overlay-agent` did not run, or by an earlier version.
+/// Advertises the local overlays that the cluster does not know yet. They were created while `overlay-agent` was not
+/// running, or by an earlier version of cnm.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
-    let mut missed = store::read_networks(runtime)?.networks;
-    missed.retain(|network| {
+    let mut missed_overlays = store::read_networks(runtime)?.networks;
+    missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::definition(network).is_some()
             && !definitions::is_defined(&network.name)
     });
-    if !missed.is_empty() {
+    if !missed_overlays.is_empty() {
         // The lock keeps other commands from removing an overlay while it is advertised.
         let _lock = runtime.lock_configurations()?;
-        missed.iter().filter(|network| network.file.exists()).for_each(definitions::define_existing);
+        missed_overlays.iter().filter(|network| network.file.exists()).for_each(definitions::define_existing);
     }
     Ok(())
 }
@@ -147,27 +152,28 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     define_missed_overlays(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
-        for error in follow_podman::follow(runtime)?.kept {
+        for error in follow_podman::follow(runtime)?.removal_errors {
             runtime.warn(error);
         }
         ingress::join_all(runtime, is_selected)?;
-        // systemd does not start the command again for a change that is made while it runs.
+        // Repeat until podman's overlays stop changing: `cnm-ingress.path` misses changes while this command runs.
         if podman_copies::overlays(runtime)? == overlays {
             return Ok(());
         }
     }
 }
 
-/// Repairs one of `all` attachments of the host, as it is saved now.
+/// Repairs one attachment. Its saved result is read again first, because it may have changed since it was `listed`.
 fn repair_attachment(
     runtime: &Runtime,
     locator: &Locator,
     listed: &Attachment,
-    all: &[Attachment],
+    host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     let endpoint = locator.locate(listed);
-    // The container may be one of the reference plugins, on whose host the watcher creates no file.
+    // The watcher only reports a missing link, so it takes no lock in that case. The container may belong to the
+    // reference plugins, and the watcher must not create a lock file on a host that uses only those.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed) else {
@@ -176,59 +182,63 @@ fn repair_attachment(
     if attachment != *listed {
         // The container was connected again since the attachments were read, perhaps with other addresses.
         drop(lock);
-        return repair_attachment(runtime, &Locator::default(), &attachment, all, mode);
+        return repair_attachment(runtime, &Locator::default(), &attachment, host_attachments, mode);
     }
 
-    // With the saved result, REPAIR would restore an address that the DHCP server has taken away.
-    let (attachment, change) = match dhcp_lease::find_change(runtime, &attachment) {
+    // Prefer the current DHCP lease to the saved result. Otherwise, REPAIR would restore an address that the DHCP
+    // server has withdrawn.
+    let (attachment, lease_change) = match dhcp_lease::find_change(runtime, &attachment) {
         Some(changed) => (changed.attachment, Some(changed.difference)),
         None => (attachment, None),
     };
     let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
-    // The watcher leaves the saved result alone, so CHECK reports the change until `cnm repair` is run.
-    if let Some(change) = change
+    // The watcher (`HostOnly`) does not update the saved result, so CHECK reports a changed lease until `cnm repair` is
+    // run.
+    if let Some(lease_change) = lease_change
         && mode != RepairMode::HostOnly
         && !report.is_disconnected
     {
         if mode != RepairMode::DryRun {
             runtime.cache.update(&attachment)?;
         }
-        report.differences.insert(0, change);
+        report.differences.insert(0, lease_change);
     }
 
     let is_at_saved_path = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && is_at_saved_path && is_repaired {
-        let ordered = repair_gateway_order(runtime, &attachment, all, mode, &mut report.differences);
+        let ordered = repair_gateway_order(runtime, &attachment, host_attachments, mode, &mut report.differences);
         report.errors.extend(ordered.err());
     }
     Ok(report)
 }
 
-/// Orders the default routes of a sandbox with `--gw-priority`. Adds a wrong order to the `differences`.
+/// Restores the order of a sandbox's default routes that `--gw-priority` has set. If the wrong order is the only
+/// damage, it is added to `differences`.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,
-    all: &[Attachment],
+    host_attachments: &[Attachment],
     mode: RepairMode,
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
-    let Some(order) = GatewayOrder::of(attachment, all) else { return Ok(()) };
+    let Some(order) = GatewayOrder::of(attachment, host_attachments) else { return Ok(()) };
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
     }
 
-    // The sandbox may have been connected to another network since `all` was read.
-    let current = runtime.attachments()?;
-    let Some(order) = GatewayOrder::of(attachment, &current) else { return Ok(()) };
+    // The sandbox may have been connected to another network since `host_attachments` was read.
+    let current_attachments = runtime.attachments()?;
+    let Some(order) = GatewayOrder::of(attachment, &current_attachments) else { return Ok(()) };
     if differences.is_empty() {
         differences.extend(order.find_difference()?);
     }
-    // The plugins put a restored default route behind all others.
+    // Reorder the routes after any repair, because the plugins add a restored default route after all other default
+    // routes.
     if mode == RepairMode::DryRun || differences.is_empty() { Ok(()) } else { order.apply() }
 }
 
-/// Says what to do if an attachment cannot be repaired.
+/// Returns advice for the user about an attachment that cannot be repaired.
 pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, netns, args, capabilities, .. } = attachment;
     if locator.netns_state(attachment) == NetnsState::Deleted {

@@ -12,25 +12,27 @@ use netfilter::{FirewallChange, FirewallDamage, FirewallMonitor, SandboxChange, 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// The programs of cnm that delete rules, except those whose names begin with `cnm`.
+/// The process names of cnm's binaries that delete firewall rules. Names that begin with `cnm` need no entry.
 const OWN_PROGRAMS: [&str; 10] =
     ["bridge", "dnsname", "firewall", "ipvlan", "macvlan", "overlay-agent", "portmap", "ptp", "vlan", "vxlan-overlay"];
 
-/// Something that has happened.
+/// A change on the host that may make a repair necessary.
 pub(super) enum Event {
     Host(HostChange),
     Firewall(FirewallChange),
-    /// `None` if the kernel has dropped notifications.
+    /// Firewall rules were deleted inside a sandbox. `None` if the kernel has dropped such notifications.
     Sandbox(Option<SandboxChange>),
-    /// A daemon has ended, with the cause for the log.
+    /// The resolver or the DHCP daemon was killed or did not answer. The string describes this for the log.
     Daemon(String),
+    /// podman's network files have changed.
     PodmanNetworks,
+    /// A runtime has saved or deleted the result of an ADD.
     SavedResults,
     /// The host's firewall settings have changed, or `acceptPublishedPorts` in the file of a network.
     FirewallSettings,
 }
 
-/// Which containers are checked.
+/// Which containers a round of the watcher checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
     /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
@@ -41,56 +43,64 @@ pub(super) enum Extent {
     All,
 }
 
-/// What may be broken since the last repair.
+/// A summary of the events since the watcher's last round. It determines what the next round checks.
 #[derive(Debug, Default)]
 pub(super) struct Suspicion {
     pub(super) extent: Extent,
     /// Links of the host that were deleted, went down, left their bridge or lost an address.
     pub(super) links: Vec<Link>,
-    /// The ids of the network namespaces in which rules of cnm were deleted.
+    /// The ids of the network namespaces in which cnm's firewall rules were deleted.
     pub(super) sandboxes: BTreeSet<i32>,
     /// Whether a link came up, or got an address or a default route, so that a failed repair may succeed.
-    pub(super) has_improved: bool,
+    pub(super) has_link_improved: bool,
     /// Whether another program has changed the firewall, so that it may have loaded stale rules.
     pub(super) has_firewall_changed: bool,
     pub(super) has_podman_changed: bool,
     pub(super) has_new_results: bool,
-    /// What has happened, for the log.
+    /// Descriptions of the events for the log, like `nft changed the firewall`.
     pub(super) causes: BTreeSet<String>,
 }
 
 impl Suspicion {
-    /// Whether a container may be cut off.
+    /// Whether a container's networking may be broken.
     pub(super) fn has_damage(&self) -> bool {
         self.extent != Extent::None || !self.links.is_empty() || !self.sandboxes.is_empty()
     }
 
-    /// What has happened, like `after nft changed the firewall`. `None` if that is unknown.
+    /// Describes the recorded events for the log, like `after nft changed the firewall`. Returns `None` if no cause was
+    /// recorded.
     pub(super) fn describe_causes(&self) -> Option<String> {
         let causes: Vec<&str> = self.causes.iter().map(String::as_str).collect();
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Adds an event. Returns its kind, which is the same when it happens again, or `None` if it does not matter.
+    /// Records what an event may have broken. Returns the event's kind, a key by which the schedule recognises
+    /// recurring events. Returns `None` if the event is ignored.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
-        let is_other = |program: &String| !program.starts_with("cnm") && !OWN_PROGRAMS.contains(&program.as_str());
-        let note = |flag: &mut bool, kind: &str| {
-            *flag = true;
-            Some(kind.to_owned())
-        };
         let (extent, cause) = match event {
-            // The container has ended, or it needs a new ADD.
+            // Ignore a container's deleted veth: either the container has stopped, or only a new ADD can reconnect it.
             Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
                 return None;
             }
-            Event::Host(HostChange::LinkDeleted(link)) => return self.add_link(*link),
-            // A link also goes down when it is deleted.
+            Event::Host(HostChange::LinkDeleted(link)) => return Some(self.add_link(*link)),
+            // A link also goes down while it is being deleted, so ignore the event if the link no longer exists.
             Event::Host(HostChange::LinkDegraded(index)) => {
-                return self.add_link(Linux::open(None).ok()?.link(Netns::Host, &LinkName::Index(index)).ok()??);
+                let mut host = Linux::open(None).ok()?;
+                let Ok(Some(link)) = host.link(Netns::Host, &LinkName::Index(index)) else { return None };
+                return Some(self.add_link(link));
             }
-            Event::Host(HostChange::LinkImproved) => return note(&mut self.has_improved, "improved links"),
-            Event::PodmanNetworks => return note(&mut self.has_podman_changed, "podman's networks"),
-            Event::SavedResults => return note(&mut self.has_new_results, "saved results"),
+            Event::Host(HostChange::LinkImproved) => {
+                self.has_link_improved = true;
+                return Some("improved links".into());
+            }
+            Event::PodmanNetworks => {
+                self.has_podman_changed = true;
+                return Some("podman's networks".into());
+            }
+            Event::SavedResults => {
+                self.has_new_results = true;
+                return Some("saved results".into());
+            }
             Event::Host(HostChange::RuleDeleted) => (Extent::Sample, "a routing rule was deleted".into()),
             Event::Host(HostChange::ForwardingDisabled) => (Extent::Sample, "forwarding was switched off".into()),
             Event::Host(HostChange::Unknown) => (Extent::All, "many links changed".into()),
@@ -98,11 +108,17 @@ impl Suspicion {
             Event::Daemon(cause) => (Extent::All, cause),
             Event::Sandbox(None) => (Extent::All, "containers changed many firewall rules".into()),
             Event::Sandbox(Some(SandboxChange { netns_id, sender })) => {
-                self.sandboxes.insert(is_other(&sender).then_some(netns_id)?);
+                if is_cnm_program(&sender) {
+                    return None;
+                }
+                self.sandboxes.insert(netns_id);
                 (Extent::None, "a container deleted firewall rules".into())
             }
             Event::Firewall(FirewallChange { damage, sender }) => {
-                let program = Some(sender.unwrap_or_else(|| "an unknown program".into())).filter(is_other)?;
+                let program = sender.unwrap_or_else(|| "an unknown program".into());
+                if is_cnm_program(&program) {
+                    return None;
+                }
                 self.has_firewall_changed = true;
                 match damage {
                     FirewallDamage::Possible => (Extent::Sample, format!("{program} changed the firewall")),
@@ -119,19 +135,28 @@ impl Suspicion {
         Some(cause)
     }
 
-    fn add_link(&mut self, link: Link) -> Option<String> {
-        // The links of other programs have ever new names.
+    /// Records a deleted or degraded link, unless a DEL is removing it. Returns the event's kind for the schedule.
+    fn add_link(&mut self, link: Link) -> String {
+        // Other programs keep creating links with new names. Group their events by link type, so that they share one
+        // back-off.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
-        let is_leaving = Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
+        let is_being_removed =
+            Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
         self.links.retain(|known| known.index != link.index);
-        if !is_leaving {
+        if !is_being_removed {
             self.links.push(link);
         }
-        Some(kind)
+        kind
     }
 }
 
-/// Whether an attachment needs a link: it is its own, its network has created it, or the configuration names it.
+/// Whether a process name belongs to one of cnm's binaries. The watcher ignores their firewall changes.
+fn is_cnm_program(name: &str) -> bool {
+    name.starts_with("cnm") || OWN_PROGRAMS.contains(&name)
+}
+
+/// Whether an attachment depends on a host link. That is the case for the host interfaces in the attachment's result,
+/// and for the shared links that its network has created or names in its configuration.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
     attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
@@ -144,20 +169,29 @@ pub(super) fn is_link_of_network(network: &str, configuration: &[u8], link: &Lin
 }
 
 /// The sockets for the kernel's notifications. The nf_tables monitors are `None` if they cannot be opened.
-pub(super) struct Monitors(HostMonitor, Option<FirewallMonitor>, Option<SandboxMonitor>);
+pub(super) struct Monitors {
+    host: HostMonitor,
+    firewall: Option<FirewallMonitor>,
+    sandboxes: Option<SandboxMonitor>,
+}
 
 impl Monitors {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self(HostMonitor::open()?, FirewallMonitor::open().ok(), SandboxMonitor::open().ok()))
+        Ok(Self {
+            host: HostMonitor::open()?,
+            firewall: FirewallMonitor::open().ok(),
+            sandboxes: SandboxMonitor::open().ok(),
+        })
     }
 
-    /// Waits for notifications.
+    /// Waits until a notification arrives or the timeout expires, and returns the pending events.
     pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<Vec<Event>> {
-        let Self(host, firewall, sandboxes) = self;
-        let all = [Some((*host).as_fd()), firewall.as_ref().map(AsFd::as_fd), sandboxes.as_ref().map(AsFd::as_fd)];
+        let Self { host, firewall, sandboxes } = self;
+        let descriptors =
+            [Some((*host).as_fd()), firewall.as_ref().map(AsFd::as_fd), sandboxes.as_ref().map(AsFd::as_fd)];
         let mut sockets =
-            Vec::from_iter(all.into_iter().flatten().map(|socket| PollFd::new(socket, PollFlags::POLLIN)));
-        // poll(2) takes milliseconds, and must not return too early.
+            Vec::from_iter(descriptors.into_iter().flatten().map(|socket| PollFd::new(socket, PollFlags::POLLIN)));
+        // Round the timeout up to whole milliseconds, so that poll(2) does not return before the next round is due.
         let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
         match poll(&mut sockets, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
@@ -165,9 +199,12 @@ impl Monitors {
         }
 
         let mut events = Vec::from_iter(host.read()?.into_iter().map(Event::Host));
-        events
-            .extend(firewall.as_mut().map_or(Ok(Vec::new()), FirewallMonitor::read)?.into_iter().map(Event::Firewall));
-        events.extend(sandboxes.as_mut().map_or(Ok(Vec::new()), SandboxMonitor::read)?.into_iter().map(Event::Sandbox));
+        if let Some(monitor) = firewall {
+            events.extend(monitor.read()?.into_iter().map(Event::Firewall));
+        }
+        if let Some(monitor) = sandboxes {
+            events.extend(monitor.read()?.into_iter().map(Event::Sandbox));
+        }
         Ok(events)
     }
 }

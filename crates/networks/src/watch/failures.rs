@@ -1,4 +1,4 @@
-//! What could not be repaired, and when it is tried again.
+//! Tracks the watcher's failed repairs, and schedules their retries with an exponential back-off.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use system::log;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause between two retries.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// How often a failure that lasts is logged again.
+/// How often the message of a persistent failure is repeated in the log.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Something that is repaired.
+/// The object whose repair can fail and be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Subject {
-    /// An attachment.
+    /// One container's attachment to a network.
     Endpoint(Owner),
     /// A network with `ingress` in which this host has no container.
     Ingress { network: String },
@@ -31,13 +31,15 @@ struct Failure {
     logged: (String, Instant),
 }
 
-/// The failures that last.
+/// The failed repairs that are waiting for a retry.
 #[derive(Default)]
 pub(super) struct Failures(HashMap<Subject, Failure>);
 
 impl Failures {
-    /// Notes a failure. Logs the message if it is new, or as a reminder, with the `causes` of the repair. A `message`
-    /// that is empty is not logged.
+    /// Records a failed repair, and schedules its retry.
+    ///
+    /// Logs `message` together with `causes`, the events that led to the repair. An unchanged message is repeated only
+    /// after [`REMINDER_INTERVAL`], and an empty message is never logged.
     pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) {
         let now = Instant::now();
         let previous = self.0.remove(&subject);
@@ -67,17 +69,20 @@ impl Failures {
         self.0.retain(|subject, _| exists(subject));
     }
 
-    /// Lets all retries come soon, because the host has changed for the better.
-    pub(super) fn hurry(&mut self) {
+    /// Resets the back-off of all failed repairs. Call it when a link has come up, or has got an address or a default
+    /// route, because the repairs may then succeed.
+    pub(super) fn retry_soon(&mut self) {
         let now = Instant::now();
         for failure in self.0.values_mut() {
-            // Not more often than `FIRST_PAUSE`: on a busy host, links come up all the time.
-            failure.retry_at = failure.retry_at.min(now.max(failure.retry_at - failure.pause + FIRST_PAUSE));
+            // Wait at least `FIRST_PAUSE` after the last attempt, because links come up all the time on a busy host.
+            let last_attempt = failure.retry_at - failure.pause;
+            let earliest_retry = now.max(last_attempt + FIRST_PAUSE);
+            failure.retry_at = failure.retry_at.min(earliest_retry);
             failure.pause = FIRST_PAUSE;
         }
     }
 
-    /// Whether the subject has failed, and is to be tried again.
+    /// Whether the subject's repair has failed, and the time for its retry has come.
     pub(super) fn is_due(&self, subject: &Subject) -> bool {
         self.0.get(subject).is_some_and(|failure| failure.retry_at <= Instant::now())
     }

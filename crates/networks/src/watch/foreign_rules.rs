@@ -1,9 +1,11 @@
-//! The stale firewall rules that the watcher leaves to another project's plugins.
+//! Decides which stale firewall rules the watcher must not delete, because another project's plugin may be deleting
+//! them.
 //!
-//! The reference plugins delete a container's link first. Its chains in iptables look stale from then on, but their DEL
-//! fails if a rule disappears between two calls of iptables. The chains do not show who will delete them: cnm creates
-//! the same ones, and a bridge keeps cnm's mark after `cnm uninstall --restore-plugins`. So the installed plugins
-//! decide.
+//! During DEL, the reference plugins delete a container's link before its iptables chains. In between, the chains look
+//! stale. If the watcher deleted them, that DEL could fail on a rule that disappears between two iptables calls.
+//!
+//! The kernel's state does not show which plugin will run the DEL: cnm creates the same chains, and a bridge keeps
+//! cnm's alias after `cnm uninstall --restore-plugins`. So the watcher checks which plugin binaries are installed.
 
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
@@ -14,12 +16,12 @@ use crate::store;
 /// The reference plugins that create a chain for each container.
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 
-/// Whether the DEL of another project's plugin may be deleting a user's rules.
-pub(super) fn is_foreign(runtime: &Runtime, user: &RuleOwnerId) -> bool {
-    let RuleOwnerId::Container(owner) = user else { return false };
-    let mut names = PLUGINS_WITH_CHAINS.to_vec();
+/// Whether another project's plugin may be responsible for deleting the firewall rules of `rule_owner`.
+pub(super) fn is_foreign(runtime: &Runtime, rule_owner: &RuleOwnerId) -> bool {
+    let RuleOwnerId::Container(owner) = rule_owner else { return false };
+    let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {
-        names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
+        plugin_names.retain(|name| network.has_plugin(PluginKind::from_name(name)));
     }
-    names.iter().any(|name| runtime.find_foreign_plugin(name).is_some())
+    plugin_names.iter().any(|name| runtime.find_foreign_plugin(name).is_some())
 }

@@ -1,7 +1,7 @@
-//! `cnm repair --watch`: sleeps on the kernel's notifications, and repairs what other programs have deleted.
+//! `cnm repair --watch`: waits for kernel notifications, and restores what other programs have deleted.
 //!
-//! `events` and `polled` find out what may be broken, `schedule` decides when `round` repairs it, and `failures` has
-//! what is tried again.
+//! The watcher works in rounds. `events` and `polled` collect what may be broken, `schedule` decides when the next
+//! round begins, `round` checks and repairs the containers, and `failures` tracks the repairs that must be retried.
 
 mod events;
 mod failures;
@@ -22,12 +22,14 @@ use system::{lock, log};
 use crate::repair::host;
 use events::{Event, Monitors, Suspicion};
 use failures::Failures;
-use round::{Known, Round};
-use schedule::{SAMPLE_INTERVAL, Schedule};
+use round::{KnownAttachments, Round};
+use schedule::{RoundOutcome, SAMPLE_INTERVAL, Schedule};
 
-/// A container whose lock is taken keeps the others waiting only this long.
+/// How long the watcher waits for a lock. It is short, so that one locked container does not delay the repair of other
+/// containers for long.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an ADD may take. Damage can hit a container that has no saved result yet.
+/// The longest expected duration of an ADD. A round misses a container whose ADD is still running, because it has no
+/// saved result yet. So for this long after possible damage, the watcher also checks each newly saved result.
 const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
@@ -35,63 +37,143 @@ const LONGEST_ADD: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the kernel's notifications cannot be read.
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
-    let failed = |error| Error::internal(format!("cannot read the kernel's notifications: {error}"));
-    let mut monitors = Monitors::open().map_err(failed)?;
-    let polled = polled::start(runtime.clone()).map_err(failed)?;
-    let (upgrade, upgrades) = mpsc::channel();
-    watch_binary(move |binary| drop(upgrade.send(binary)));
+    let notification_error = |error| Error::internal(format!("cannot read the kernel's notifications: {error}"));
+    let mut monitors = Monitors::open().map_err(notification_error)?;
+    let polled_events = polled::start(runtime.clone()).map_err(notification_error)?;
+    let (binary_sender, new_binaries) = mpsc::channel();
+    watch_binary(move |binary| drop(binary_sender.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);
 
-    let mut schedule = Schedule::new(Instant::now());
-    let mut suspicion = Suspicion::default();
-    let mut failures = Failures::default();
-    let mut known = Known::default();
-    let mut last_damage: Option<Instant> = None;
-    let mut is_first_round = true;
+    let mut watcher = Watcher::new(runtime, network);
     loop {
-        let timeout = schedule.next_round(failures.next_retry()).saturating_duration_since(Instant::now());
-        let events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(failed)?.into_iter().chain(polled.try_iter());
-        let may_be_hit = last_damage.is_some_and(|time| time.elapsed() < LONGEST_ADD);
-        let events = events.filter(|event| may_be_hit || !matches!(event, Event::SavedResults));
-        events.filter_map(|event| suspicion.add(event)).for_each(|kind| schedule.note_event(kind, Instant::now()));
-        if let Ok(binary) = upgrades.try_recv() {
-            log::error(format!("cannot execute the new binary: {}", binary.execute(&[])));
-        }
-        let start = Instant::now();
-        if start < schedule.next_round(failures.next_retry()) {
-            continue;
+        let timeout = watcher.next_round().saturating_duration_since(Instant::now());
+        let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(notification_error)?;
+        watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
+
+        if let Ok(binary) = new_binaries.try_recv() {
+            // cnm was upgraded. `execute` replaces this process, and returns only if that fails.
+            let error = binary.execute(&[]);
+            log::error(format!("cannot execute the new binary: {error}"));
         }
 
-        let mut suspicion = std::mem::take(&mut suspicion);
-        last_damage = last_damage.max(suspicion.has_damage().then_some(start));
-        suspicion.extent = suspicion.extent.max(schedule.begin_round(start));
-        suspicion.has_firewall_changed |= is_first_round;
-        if suspicion.has_improved {
-            failures.hurry();
+        let now = Instant::now();
+        if now >= watcher.next_round() {
+            watcher.run_round(now);
         }
-        if network.is_none() && (suspicion.has_improved || is_first_round) {
-            match host::accept_advertisements() {
-                Ok(changes) => changes.into_iter().for_each(log::info),
-                Err(error) => log::error(format!("cannot let new uplinks accept router advertisements: {error}")),
+    }
+}
+
+/// The state that the watcher keeps from one round to the next.
+struct Watcher<'a> {
+    runtime: &'a Runtime,
+    /// The name of the watched network, or `None` to watch all networks.
+    network: Option<&'a str>,
+    schedule: Schedule,
+    /// What the events since the last round may have broken.
+    suspicion: Suspicion,
+    failures: Failures,
+    known_attachments: KnownAttachments,
+    /// The start of the last round for which an event had reported possible damage.
+    last_damage: Option<Instant>,
+    /// Whether newly saved results are checked, because their ADD may have been running during the last damage.
+    checks_new_results: bool,
+    is_first_round: bool,
+}
+
+impl<'a> Watcher<'a> {
+    fn new(runtime: &'a Runtime, network: Option<&'a str>) -> Self {
+        Self {
+            runtime,
+            network,
+            schedule: Schedule::new(Instant::now()),
+            suspicion: Suspicion::default(),
+            failures: Failures::default(),
+            known_attachments: KnownAttachments::default(),
+            last_damage: None,
+            checks_new_results: false,
+            is_first_round: true,
+        }
+    }
+
+    /// Returns when the next round is due.
+    fn next_round(&self) -> Instant {
+        self.schedule.next_round(self.failures.next_retry())
+    }
+
+    /// Records what the events may have broken, and schedules a round for them.
+    fn record_events(&mut self, events: impl Iterator<Item = Event>) {
+        self.checks_new_results = self.last_damage.is_some_and(|time| time.elapsed() < LONGEST_ADD);
+        for event in events {
+            if matches!(event, Event::SavedResults) && !self.checks_new_results {
+                continue;
+            }
+            if let Some(kind) = self.suspicion.add(event) {
+                self.schedule.note_event(kind, Instant::now());
             }
         }
-        let has_retry = failures.next_retry().is_some_and(|time| time <= Instant::now());
-        if !(suspicion.has_damage() || suspicion.has_podman_changed || suspicion.has_new_results || has_retry) {
-            schedule.end_round(start, start, None);
-            continue;
+    }
+
+    /// Handles the recorded events, and the periodic checks and retries that are due.
+    fn run_round(&mut self, start: Instant) {
+        let suspicion = self.take_suspicion(start);
+        if suspicion.has_link_improved {
+            self.failures.retry_soon();
+        }
+        if self.network.is_none() && (suspicion.has_link_improved || self.is_first_round) {
+            accept_router_advertisements();
         }
 
-        suspicion.has_new_results = may_be_hit;
-        let outcome = Round { runtime: runtime.batched(), network, suspicion, failures: &mut failures }.run(&mut known);
-        schedule.end_round(start, Instant::now(), Some(outcome == Ok(true)));
-        if let Err(error) = outcome {
-            log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-            failures = Failures::default();
-            schedule.next_full = start + SAMPLE_INTERVAL;
+        let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
+        let needs_check = suspicion.has_damage() || suspicion.has_podman_changed || suspicion.has_new_results;
+        if !needs_check && !is_retry_due {
+            self.schedule.end_round(start, start, RoundOutcome::Skipped);
+            return;
         }
-        // Not earlier: the first round repairs damage without knowing its cause.
-        if std::mem::take(&mut is_first_round) {
+        self.check_and_repair(suspicion, start);
+
+        // Announce the watcher only after the first round, because that round cannot log the cause of any damage.
+        if self.is_first_round {
+            self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
         }
+    }
+
+    /// Returns what a round must check: what the recorded events may have broken, plus the periodic check if it is due.
+    fn take_suspicion(&mut self, start: Instant) -> Suspicion {
+        let mut suspicion = std::mem::take(&mut self.suspicion);
+        if suspicion.has_damage() {
+            self.last_damage = Some(start);
+        }
+        let periodic_check = self.schedule.begin_round(start);
+        suspicion.extent = suspicion.extent.max(periodic_check);
+        // Another program may have changed the firewall before the watcher started.
+        suspicion.has_firewall_changed |= self.is_first_round;
+        suspicion
+    }
+
+    /// Checks and repairs the suspected containers, and reports the outcome to the schedule.
+    fn check_and_repair(&mut self, mut suspicion: Suspicion, start: Instant) {
+        // Saved results are polled, so there may be new ones that no event has reported yet.
+        suspicion.has_new_results = self.checks_new_results;
+        let round =
+            Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };
+        match round.run(&mut self.known_attachments) {
+            Ok(outcome) => self.schedule.end_round(start, Instant::now(), outcome),
+            Err(error) => {
+                self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
+                log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
+                // Replace the pending retries with one check of all containers.
+                self.failures = Failures::default();
+                self.schedule.next_full_check = start + SAMPLE_INTERVAL;
+            }
+        }
+    }
+}
+
+/// Lets new uplinks accept IPv6 router advertisements, and logs the changes or the error.
+fn accept_router_advertisements() {
+    match host::accept_advertisements() {
+        Ok(changes) => changes.into_iter().for_each(log::info),
+        Err(error) => log::error(format!("cannot let new uplinks accept router advertisements: {error}")),
     }
 }

@@ -1,4 +1,5 @@
-//! Notices what the kernel does not report: daemons that end or hang, and changed files.
+//! Polls for events that the watcher's netlink sockets do not report: changed files, and daemons that were killed or
+//! hang.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -16,7 +17,8 @@ use super::events::Event;
 use crate::daemon_socket::{Probe, on_demand_daemons};
 use crate::store::podman::file_versions;
 
-/// Starts the thread that polls. It also ends a daemon for which a round is waiting.
+/// Starts the polling thread, and returns the receiver of its events. Polling has its own thread, so that it can kill a
+/// hanging daemon while a repair is waiting for that daemon.
 pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
     let (sender, receiver) = channel();
     thread::Builder::new().spawn(move || poll(&runtime, &sender))?;
@@ -28,17 +30,17 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut host_settings = FirewallSettings::read();
     let mut network_files = modification_times(config_dir);
     let mut network_settings = read_network_settings(config_dir);
-    let mut networks = file_versions();
-    let mut results = cache.versions();
+    let mut podman_networks = file_versions();
+    let mut saved_results = cache.versions();
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "the directories may not exist yet")]
         thread::sleep(UPGRADE_INTERVAL);
         let mut events = Vec::new();
-        if has_changed(&mut networks, file_versions()) {
+        if has_changed(&mut podman_networks, file_versions()) {
             events.push(Event::PodmanNetworks);
         }
-        if has_changed(&mut results, cache.versions()) {
+        if has_changed(&mut saved_results, cache.versions()) {
             events.push(Event::SavedResults);
         }
         if has_changed(&mut host_settings, FirewallSettings::read()) {
@@ -50,23 +52,24 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
             events.push(Event::FirewallSettings);
         }
 
-        for (daemon, reported) in &mut daemons {
-            let socket = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
-            let what = match daemon.probe() {
+        for (daemon, reported_socket_time) in &mut daemons {
+            let socket_time = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
+            let symptom = match daemon.probe() {
                 Probe::Fine => continue,
                 Probe::Killed => "was killed",
                 Probe::Hung => "did not answer",
             };
-            // Each new daemon creates another socket.
-            if has_changed(reported, socket) {
-                events.push(Event::Daemon(format!("{} {what}", daemon.name)));
+            // Report each daemon process only once. A new process creates a new socket file, so the file's modification
+            // time identifies the process.
+            if has_changed(reported_socket_time, socket_time) {
+                events.push(Event::Daemon(format!("{} {symptom}", daemon.name)));
             }
         }
         events.into_iter().for_each(|event| drop(sender.send(event)));
     }
 }
 
-/// When each file of a directory was modified.
+/// Returns the modification times of the files in a directory.
 fn modification_times(directory: &Path) -> Vec<SystemTime> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.path().metadata().and_then(|file| file.modified()).ok()).collect()
@@ -78,6 +81,7 @@ fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
     networks.iter().filter_map(|network| Some((network.name.clone(), setting_of(network)?))).collect()
 }
 
+/// Stores the `current` value in `known`, and returns whether the value has changed.
 fn has_changed<T: PartialEq>(known: &mut T, current: T) -> bool {
     std::mem::replace(known, current) != *known
 }

@@ -1,4 +1,4 @@
-//! One round of the watcher: selects the containers that may be cut off, repairs them, and logs it.
+//! One round of the watcher: selects the containers whose networking may be broken, repairs them, and logs the repairs.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
@@ -16,50 +16,61 @@ use system::log;
 use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
 use super::failures::{Failures, Subject};
 use super::foreign_rules::is_foreign;
+use super::schedule::RoundOutcome;
 use crate::ingress;
 use crate::repair::{Outcome, follow_podman, host, repair_attachments};
 
-/// How many names of networks a line of the log has.
+/// The maximum number of network names in one log line.
 const NAMES_IN_LOG: usize = 5;
 
-/// The attachments of the last round, with the times at which they were saved.
-pub(super) type Known = HashSet<(Owner, Option<SystemTime>)>;
+/// The attachments that existed in the last round, each with the time at which its result was saved. The next round
+/// uses them to recognise new and reconnected containers.
+pub(super) type KnownAttachments = HashSet<(Owner, Option<SystemTime>)>;
 
-/// What a round works with.
+/// The inputs of one round of checks and repairs.
 pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
-    /// The only network that is watched.
+    /// The name of the watched network, or `None` to watch all networks.
     pub(super) network: Option<&'a str>,
     pub(super) suspicion: Suspicion,
     pub(super) failures: &'a mut Failures,
 }
 
-/// The networks of the repaired attachments, with their first differences.
-type Repaired = Vec<(String, Error)>;
+/// An attachment that the watcher has repaired, as the log describes it.
+struct RepairedAttachment {
+    network: String,
+    /// The first difference that CHECK found.
+    difference: Error,
+}
 
 impl Round<'_> {
-    /// Repairs what is suspected, and what is due for a retry. Returns whether something was repaired.
+    /// Checks and repairs the containers and networks that may be broken, and retries the failed repairs that are due.
     ///
     /// # Errors
     /// If the saved results or the networks cannot be read.
-    pub(super) fn run(mut self, known: &mut Known) -> Result<bool, Error> {
+    pub(super) fn run(mut self, known_attachments: &mut KnownAttachments) -> Result<RoundOutcome, Error> {
         self.repair_host();
-        let (mut selected, mut rest) = self.select(known)?;
-        let samples = if self.suspicion.extent == Extent::Sample { self.samples(&rest) } else { HashSet::new() };
-        selected.extend(rest.extract_if(.., |attachment| samples.contains(&attachment.owner())));
-        let (mut repaired, damaged) = self.repair(&selected);
+        let (mut selected, mut unchecked) = self.select_attachments(known_attachments)?;
+        let samples =
+            if self.suspicion.extent == Extent::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
+        selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
+        let (mut repaired, damaged_networks) = self.repair(&selected);
 
-        // What has hit the sample of a network may have hit its other containers.
-        rest.retain(|attachment| !samples.is_empty() && damaged.contains(&attachment.network));
-        repaired.extend(self.repair(&rest).0);
+        // If only samples were checked, also check the remaining containers of each damaged network: they may have the
+        // same damage.
+        unchecked.retain(|attachment| !samples.is_empty() && damaged_networks.contains(&attachment.network));
+        let (also_repaired, _) = self.repair(&unchecked);
+        repaired.extend(also_repaired);
 
-        let created = self.follow_podman();
-        let joined = self.join_ingress_networks(&created);
-        self.log(&repaired);
-        joined.map(|()| !repaired.is_empty())
+        let new_overlays = self.follow_podman();
+        let join_result = self.join_ingress_networks(&new_overlays);
+        self.log_repairs(&repaired);
+        join_result?;
+        Ok(if repaired.is_empty() { RoundOutcome::NothingRepaired } else { RoundOutcome::Repaired })
     }
 
-    /// Repairs what belongs to no container.
+    /// Upgrades cnm's firewall tables and deletes stale rules, after another program has changed the firewall. Does
+    /// nothing if only one network is watched.
     fn repair_host(&self) {
         if self.network.is_some() || !self.suspicion.has_firewall_changed {
             return;
@@ -67,7 +78,7 @@ impl Round<'_> {
         // Upgrade first: CHECK finds no damage while the tables have an earlier version's layout. A saved ruleset may
         // have loaded such tables again.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
-        match upgraded.and_then(|()| host::delete_stale_rules(&|user| !is_foreign(&self.runtime, user))) {
+        match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
             Err(error) => log::error(format!("cannot delete stale firewall rules: {}", one_line(&[error]))),
         }
@@ -77,77 +88,92 @@ impl Round<'_> {
         self.network.is_none_or(|name| name == network)
     }
 
-    /// The running containers of cnm that are suspected or due for a retry, and the others.
-    fn select(&mut self, known: &mut Known) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
+    /// Splits the attachments of cnm's running containers into two lists. The first list has the attachments that may
+    /// be broken or are due for a retry, and the second list has the rest.
+    ///
+    /// Also updates `known_attachments`, and forgets the failures of attachments that are gone.
+    fn select_attachments(
+        &mut self,
+        known_attachments: &mut KnownAttachments,
+    ) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
         let mut selected = Vec::new();
-        let mut rest = Vec::new();
+        let mut unchecked = Vec::new();
         let mut subjects = HashSet::new();
         let attachments = self.runtime.attachments()?;
         let locator = Locator::default();
-        let earlier = std::mem::take(known);
+        let previous_attachments = std::mem::take(known_attachments);
         let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
-            let is_own = matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
-            if !is_own || endpoint.netns_state != NetnsState::Exists {
+            let may_belong_to_cnm =
+                matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
+            if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
                 continue;
             }
 
             let subject = Subject::Endpoint(attachment.owner());
-            let version = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
+            let saved_result = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
             let is_selected = *extent == Extent::All
                 || self.failures.is_due(&subject)
-                || (*has_new_results && !earlier.contains(&version))
+                || (*has_new_results && !previous_attachments.contains(&saved_result))
                 || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
                 || links.iter().any(|link| needs_link(&attachment, link));
-            known.insert(version);
+            known_attachments.insert(saved_result);
             subjects.insert(subject);
-            if is_selected { selected.push(attachment) } else { rest.push(attachment) }
+            if is_selected { selected.push(attachment) } else { unchecked.push(attachment) }
         }
         self.failures.retain(|subject| !matches!(subject, Subject::Endpoint(_)) || subjects.contains(subject));
-        Ok((selected, rest))
+        Ok((selected, unchecked))
     }
 
-    /// One attachment of each configuration: one without a failure, and with published ports, which need the most
-    /// rules.
-    fn samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
-        let mut sorted = Vec::from_iter(attachments);
-        sorted.sort_by_cached_key(|attachment| {
+    /// Chooses one attachment of each network configuration as the sample to check. It prefers an attachment without a
+    /// failed repair, and then one with published ports, because that needs the most firewall rules.
+    fn choose_samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
+        let mut candidates = Vec::from_iter(attachments);
+        candidates.sort_by_cached_key(|attachment| {
             let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
             let is_intact = !self.failures.contains(&Subject::Endpoint(attachment.owner()));
             (is_intact, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
         });
-        let last: HashMap<_, _> = sorted.into_iter().map(|one| ((&one.network, &one.config), one)).collect();
-        last.into_values().map(Attachment::owner).collect()
+        // The best candidates are sorted last, so they overwrite the earlier entries of the map.
+        let samples: HashMap<_, _> =
+            candidates.into_iter().map(|attachment| ((&attachment.network, &attachment.config), attachment)).collect();
+        samples.into_values().map(Attachment::owner).collect()
     }
 
-    /// Returns what it has repaired, and the networks that may have a difference, except for failures that are known.
-    fn repair(&mut self, attachments: &[Attachment]) -> (Repaired, BTreeSet<String>) {
+    /// Checks and repairs the attachments, and records the failures.
+    ///
+    /// Returns the repaired attachments, and the names of the networks that may be damaged. A network may be damaged if
+    /// one of its attachments was not found intact. A repair that only fails again does not count.
+    fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
-        let mut damaged = BTreeSet::new();
+        let mut damaged_networks = BTreeSet::new();
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
             let subject = Subject::Endpoint(attachment.owner());
             let network = &attachment.network;
             let name = format!("{} in network {network}", container::describe(attachment));
-            let is_known = self.failures.contains(&subject);
+            let has_failed_before = self.failures.contains(&subject);
             match outcome {
-                // The runtime deletes the saved result a moment after the interface.
+                // The container is probably stopping: its runtime deletes the saved result a moment after the
+                // interface. So log the failure only if the retry fails, too.
                 Outcome::Failed(errors)
-                    if !is_known && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
+                    if !has_failed_before && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
                 {
                     self.failures.add(subject, String::new(), None);
                 }
                 Outcome::Failed(errors) => {
                     let message = format!("cannot repair {name}, trying again: {}", one_line(&errors));
                     self.failures.add(subject, message, self.suspicion.describe_causes());
-                    if is_known {
+                    if has_failed_before {
                         continue;
                     }
                 }
                 Outcome::Repaired(differences) => {
                     self.failures.remove(&subject);
-                    repaired.extend(differences.into_iter().next().map(|difference| (network.clone(), difference)));
+                    if let Some(difference) = differences.into_iter().next() {
+                        repaired.push(RepairedAttachment { network: network.clone(), difference });
+                    }
                 }
                 Outcome::Intact => {
                     if self.failures.remove(&subject) {
@@ -157,12 +183,12 @@ impl Round<'_> {
                 }
                 Outcome::NotChecked(_) | Outcome::Disconnected => _ = self.failures.remove(&subject),
             }
-            damaged.insert(network.clone());
+            damaged_networks.insert(network.clone());
         }
-        (repaired, damaged)
+        (repaired, damaged_networks)
     }
 
-    /// Follows podman's changes of its overlays, and returns the names of the new ones.
+    /// Handles the overlays that podman has created or removed, and returns the names of the new overlays.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.suspicion.has_podman_changed
             || self.suspicion.extent != Extent::None
@@ -171,8 +197,8 @@ impl Round<'_> {
             return Vec::new();
         }
 
-        let (created, errors) = match follow_podman::follow(&self.runtime) {
-            Ok(followed) => (followed.created, followed.kept),
+        let (new_overlays, errors) = match follow_podman::follow(&self.runtime) {
+            Ok(followed) => (followed.new_overlays, followed.removal_errors),
             Err(error) => (Vec::new(), vec![error]),
         };
         if errors.is_empty() {
@@ -181,12 +207,14 @@ impl Round<'_> {
             let message = format!("cannot follow podman's networks, trying again: {}", one_line(&errors));
             self.failures.add(Subject::PodmanNetworks, message, None);
         }
-        created
+        new_overlays
     }
 
-    /// Restores the networks in which this host only publishes the ports of other hosts. That connects a sandbox, so it
-    /// is not done without a cause, except for those that podman has just `created`.
-    fn join_ingress_networks(&mut self, created: &[String]) -> Result<(), Error> {
+    /// Restores the links and rules of the overlays that this host needs even without a local container.
+    ///
+    /// This connects a temporary sandbox, so periodic checks skip it. An overlay is restored only if an event may have
+    /// damaged it, if its retry is due, or if podman has just created it (`new_overlays`).
+    fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|subject| match subject {
             Subject::Ingress { network } => networks.iter().any(|other| other.name == *network),
@@ -198,7 +226,7 @@ impl Round<'_> {
             let name = &network.name;
             let subject = Subject::Ingress { network: network.name.clone() };
             let has_cause = (*extent != Extent::None && !causes.is_empty())
-                || created.contains(name)
+                || new_overlays.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
             if !self.is_watched(name) || !(has_cause || self.failures.is_due(&subject)) {
                 continue;
@@ -216,10 +244,10 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Writes one line for all that was repaired.
-    fn log(&self, repaired: &Repaired) {
-        let Some((_, first)) = repaired.first() else { return };
-        let networks: BTreeSet<&str> = repaired.iter().map(|(network, _)| network.as_str()).collect();
+    /// Logs one line that summarises the repairs of this round.
+    fn log_repairs(&self, repaired: &[RepairedAttachment]) {
+        let Some(first_repair) = repaired.first() else { return };
+        let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
         let mut names = networks.iter().take(NAMES_IN_LOG).copied().collect::<Vec<_>>().join(", ");
         if networks.len() > NAMES_IN_LOG {
             names.push_str(&format!(" and {} more networks", networks.len() - NAMES_IN_LOG));
@@ -227,12 +255,13 @@ impl Round<'_> {
 
         let cause = self.suspicion.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
         let count = repaired.len();
-        let first = one_line(std::slice::from_ref(first));
+        let difference = one_line(std::slice::from_ref(&first_repair.difference));
         let connections = if count == 1 { "connection" } else { "connections" };
-        log::warn(format!("repaired {count} {connections} in {names}{cause}: {first}"));
+        log::warn(format!("repaired {count} {connections} in {names}{cause}: {difference}"));
     }
 }
 
+/// Joins errors into a single log line.
 fn one_line(errors: &[Error]) -> String {
     Vec::from_iter(errors.iter().map(Error::to_string)).join("; ").replace(char::is_control, " ")
 }

@@ -1,4 +1,7 @@
-//! When the next round begins.
+//! Decides when the watcher's next round of checks and repairs begins.
+//!
+//! A round is due shortly after an event, when a failed repair is retried, and periodically. If one kind of event keeps
+//! starting rounds that repair nothing, the rounds for that kind are delayed with an exponential back-off.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,35 +12,67 @@ use super::events::Extent;
 const QUIET_TIME: Duration = Duration::from_millis(100);
 /// The longest time that a repair waits for notifications to stop.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The pause after a repair. It limits the work against a program that deletes the rules again and again.
+/// The minimum time from the start of a round that repaired something to the next round. It limits the CPU time that
+/// the watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// The first and the longest back-off of a kind of event that needed no repair. On a large host, it grows until the
-/// rounds take 1 part in `IDLE_SHARE` of the time.
-const BACK_OFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(8)];
-const IDLE_SHARE: u32 = 50;
-/// How often one container of each network is checked. The legacy iptables sends no notifications.
+/// The initial back-off for a kind of event whose round repaired nothing. It doubles with each such round.
+const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
+/// The longest back-off on a host where rounds are fast.
+const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
+/// On a host where rounds are slow, the back-off may grow to this multiple of a round's duration. Needless rounds then
+/// take about 2 % of the time.
+const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
+/// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
+/// which sends no notifications.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often all containers are checked.
 const FULL_INTERVAL: Duration = Duration::from_secs(600);
 
+/// How a round of the watcher has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RoundOutcome {
+    /// The round was skipped, because no container needed a check.
+    Skipped,
+    /// The round repaired no container, or ended with an error.
+    NothingRepaired,
+    /// The round repaired at least one container.
+    Repaired,
+}
+
+/// Delays the next round for a kind of event whose last round repaired nothing.
+struct BackOff {
+    /// When the last round for this kind of event ended.
+    since: Instant,
+    pause: Duration,
+}
+
+/// The pending events and the timers that determine when the watcher's next round begins.
 pub(super) struct Schedule {
-    /// The kinds of events since the last round, each with the time of its first one.
+    /// The kinds of events that occurred since the last round, each with the time of its first occurrence.
     events: BTreeMap<String, Instant>,
     last_event: Instant,
-    /// The kinds that needed no repair: the end of their last round, and the pause after it.
-    back_offs: BTreeMap<String, (Instant, Duration)>,
-    next_sample: Instant,
-    pub(super) next_full: Instant,
+    /// The current back-offs, by the kind of event.
+    back_offs: BTreeMap<String, BackOff>,
+    next_sample_check: Instant,
+    pub(super) next_full_check: Instant,
+    /// The end of the pause after a repair. No round begins before this time.
     not_before: Instant,
 }
 
 impl Schedule {
-    /// All containers are checked at once: the watcher has missed what happened before its start.
+    /// Creates a schedule that checks all containers immediately, to find damage from before the watcher started.
     pub(super) fn new(now: Instant) -> Self {
-        let (events, back_offs) = Default::default();
-        Self { events, last_event: now, back_offs, next_sample: now, next_full: now, not_before: now }
+        Self {
+            events: BTreeMap::new(),
+            last_event: now,
+            back_offs: BTreeMap::new(),
+            next_sample_check: now,
+            next_full_check: now,
+            not_before: now,
+        }
     }
 
+    /// Records an event, so that a round becomes due. Events of the same `kind` share one back-off.
     pub(super) fn note_event(&mut self, kind: String, now: Instant) {
         self.events.entry(kind).or_insert(now);
         self.last_event = now;
@@ -45,38 +80,50 @@ impl Schedule {
 
     /// Returns when the next round is due. `retry` is the time of the next retry of a failed repair.
     pub(super) fn next_round(&self, retry: Option<Instant>) -> Instant {
-        let due = self.events.iter().map(|(kind, first)| {
-            let time = (self.last_event + QUIET_TIME).min(*first + LONGEST_DELAY);
-            self.back_offs.get(kind).map_or(time, |(end, pause)| time.max(*end + *pause))
-        });
-        due.chain(retry).fold(self.next_sample.min(self.next_full), Instant::min).max(self.not_before)
+        let mut next_round = self.next_sample_check.min(self.next_full_check);
+        if let Some(retry) = retry {
+            next_round = next_round.min(retry);
+        }
+        for (kind, first_event) in &self.events {
+            let mut due_at = (self.last_event + QUIET_TIME).min(*first_event + LONGEST_DELAY);
+            if let Some(back_off) = self.back_offs.get(kind) {
+                due_at = due_at.max(back_off.since + back_off.pause);
+            }
+            next_round = next_round.min(due_at);
+        }
+        next_round.max(self.not_before)
     }
 
-    /// Returns the periodic check that is due.
+    /// Returns which containers are due for a periodic check, and restarts the timer of that check.
     pub(super) fn begin_round(&mut self, now: Instant) -> Extent {
-        if now >= self.next_full {
-            self.next_sample = now + SAMPLE_INTERVAL;
-            self.next_full = now + FULL_INTERVAL;
+        if now >= self.next_full_check {
+            self.next_sample_check = now + SAMPLE_INTERVAL;
+            self.next_full_check = now + FULL_INTERVAL;
             Extent::All
-        } else if now >= self.next_sample {
-            self.next_sample = now + SAMPLE_INTERVAL;
+        } else if now >= self.next_sample_check {
+            self.next_sample_check = now + SAMPLE_INTERVAL;
             Extent::Sample
         } else {
             Extent::None
         }
     }
 
-    /// `has_repaired` is `None` if nothing had to be checked.
-    pub(super) fn end_round(&mut self, start: Instant, now: Instant, has_repaired: Option<bool>) {
-        let longest = ((now - start) * IDLE_SHARE).clamp(BACK_OFF[1], SAMPLE_INTERVAL);
-        self.back_offs.retain(|_, (end, pause)| start < *end + *pause * 2 + BACK_OFF[1]);
+    /// Clears the events that a round has handled. Their back-offs grow if the round checked but repaired nothing, and
+    /// are reset otherwise.
+    pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
+        // Forget the back-off for a kind of event that has not occurred for a while.
+        self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);
+
+        let longest_pause = ((end - start) * BACK_OFF_PER_ROUND_DURATION).clamp(BACK_OFF_LIMIT, SAMPLE_INTERVAL);
         for kind in std::mem::take(&mut self.events).into_keys() {
-            let pause = self.back_offs.remove(&kind).map_or(BACK_OFF[0], |(_, pause)| longest.min(pause * 2));
-            if has_repaired == Some(false) {
-                self.back_offs.insert(kind, (now, pause));
+            let previous = self.back_offs.remove(&kind);
+            if outcome == RoundOutcome::NothingRepaired {
+                let pause = previous.map_or(FIRST_BACK_OFF, |back_off| longest_pause.min(back_off.pause * 2));
+                self.back_offs.insert(kind, BackOff { since: end, pause });
             }
         }
-        if has_repaired == Some(true) {
+
+        if outcome == RoundOutcome::Repaired {
             self.not_before = start + PAUSE_AFTER_REPAIR;
         }
     }
