@@ -1,4 +1,4 @@
-//! Removes networks.
+//! Removes networks: their configuration files, links, firewall rules and address reservations.
 
 pub mod prune;
 pub mod revert_to_reference;
@@ -38,7 +38,7 @@ pub enum IfInUse {
 /// Removes the networks that [`prune::unused_networks`] has found. Continues after a failure.
 ///
 /// # Errors
-/// If another command holds the lock of the configurations for too long.
+/// If another command holds the configuration lock for too long.
 pub fn remove_unused(
     runtime: &Runtime,
     networks: &[NetworkConfig],
@@ -59,7 +59,7 @@ pub fn remove_unused(
     Ok(progress::count("unused network", networks).map(remove).collect())
 }
 
-/// Checks that a network is neither built in nor one of podman or Docker.
+/// Checks that `cnm` may remove a network: it must not be built in, or belong to podman or Docker.
 pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if network.is_built_in() {
@@ -74,7 +74,7 @@ pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
         .with_details(format!("remove it with `{command} network rm {name}`")))
 }
 
-/// How far [`remove_without_file`] has removed an overlay.
+/// Whether [`remove_without_file`] has removed an overlay from the whole cluster, or only from this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OverlayRemoval {
     /// No host has the overlay any more.
@@ -83,36 +83,40 @@ pub enum OverlayRemoval {
     OnlyThisHost,
 }
 
-/// Removes an overlay that has no file on this host: the host subnets that are left here, and the definition in the
-/// cluster.
+/// Removes an overlay that has no configuration file on this host. Releases this host's subnets, and reports the
+/// removal to the cluster.
 ///
 /// # Errors
-/// If a container is connected to it. Its file is in another directory then.
+/// If a container is still connected. That happens when the overlay's file is in a directory that cnm does not read.
 pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemoval, Error> {
     if let Some(Owner { container, .. }) = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?.first()
     {
-        return Err(Error::config(format!("network {name} is used by {container}")).with_details("stop it first"));
+        return Err(
+            Error::config(format!("network {name} is used by {container}")).with_details("stop that container first")
+        );
     }
     let is_on_other_hosts = definitions::forget(runtime, name);
     Ok(if is_on_other_hosts { OverlayRemoval::OnlyThisHost } else { OverlayRemoval::Complete })
 }
 
-/// Removes a network: its file, its links and its saved addresses. Returns what belonged to deleted containers. If
-/// another engine has the same overlay, only the file is deleted. The caller has the lock of the configurations.
+/// Removes a network: its configuration file, links and address reservations. Returns a report of the attachments that
+/// were removed with it. The caller must hold the configuration lock.
+///
+/// If another engine on this host uses the same overlay, the overlay's links stay.
 ///
 /// # Errors
 /// With [`IfInUse::Refuse`], if a container is connected.
 pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<Report, Error> {
     let name = &network.name;
-    // `cnm connect` must not connect a container now.
+    // The lock keeps `cnm connect` from connecting a container during the removal.
     let _lock = lock_network(name, LockMode::Exclusive)?;
     if !network.file.exists() {
         // Another command has removed the network since it was read.
         return Ok(Report::new(name));
     }
-    if let Some(program) = multi_engine::other_engine(runtime, network)? {
+    if let Some(engine) = multi_engine::other_engine(runtime, network)? {
         disconnect_own_containers(runtime, network, if_in_use)?;
-        runtime.note(format!("{name} stays on this host, because {program} has it, too"));
+        runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
     ingress::remove_stale_sandbox(runtime, network)?;
@@ -121,12 +125,13 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
 
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
-    // `disableGC` protects the containers of a network from GC, but here there are none, or they are to be
-    // disconnected.
+    // Ignore `disableGC`. It protects connected containers, but either the network has none, or `--force` asks to
+    // disconnect them.
     let pruned =
         Pruner::new(runtime, &options, name)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
     let pruned = match pruned {
-        // No container can be connected to a network whose configuration is invalid.
+        // An invalid configuration does not prevent the removal, because no container can be connected with it. With
+        // `--force`, no error of the plugins prevents the removal.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
             runtime.warn(error);
             Report::new(name)
@@ -141,13 +146,15 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     delete_file(network)?;
 
-    // If `cnm` is killed here, `cnm prune` deletes the links, and `cnm network rm` the claim.
+    // If this process is killed here, the user can still finish the removal: `cnm prune` deletes the links, and `cnm
+    // network rm` releases an overlay's host subnets.
     let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
     if definitions::definition(network).is_some() {
         definitions::forget(runtime, name);
-        // podman may have created another network of this name since it has removed this one.
-        let current = store::read_networks(runtime)?.networks;
-        current.iter().filter(|other| other.name == *name).for_each(definitions::define);
+        // podman may already have created a new overlay with the same name. Advertise that overlay to the cluster
+        // again.
+        let current_networks = store::read_networks(runtime)?.networks;
+        current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
     if let Some(attachment) = report.kept.first() {
         let container = container::describe(attachment);
@@ -157,17 +164,20 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects the containers that `cnm` has connected to an overlay that an engine has, too. The engine would take
-/// them for stale when it removes the network.
+/// Disconnects the containers that `cnm` has connected to an overlay which Docker or podman also uses. Otherwise, they
+/// would be treated as stale when that engine removes the overlay. Does nothing unless `cnm` has created `network`.
 fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
-    let mut own = runtime.attachments_to(&network.name)?;
-    own.retain(|attachment| network_of(runtime, attachment).is_ok_and(|saved| saved.metadata.origin == Origin::Cnm));
-    own.retain(|_| network.metadata.origin == Origin::Cnm);
+    let mut attachments = runtime.attachments_to(&network.name)?;
+    if network.metadata.origin != Origin::Cnm {
+        return Ok(());
+    }
+    attachments
+        .retain(|attachment| network_of(runtime, attachment).is_ok_and(|saved| saved.metadata.origin == Origin::Cnm));
     if if_in_use == IfInUse::Refuse {
-        refuse_running(&network.name, &own)?;
+        refuse_running(&network.name, &attachments)?;
     }
     let locator = Locator::default();
-    own.iter().try_for_each(|attachment| detach(runtime, &locator.resolve(attachment)))
+    attachments.iter().try_for_each(|attachment| detach(runtime, &locator.resolve(attachment)))
 }
 
 fn delete_file(NetworkConfig { file, .. }: &NetworkConfig) -> Result<(), Error> {
@@ -181,20 +191,20 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     refuse_running(name, &attachments)?;
 
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
-    let container = match connected.first() {
-        Some(Owner { container, ifname, .. }) => Some(format!("is {container} ({ifname})")),
-        None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("has the link {veth}")),
+    let description = match connected.first() {
+        Some(Owner { container, ifname, .. }) => Some(format!("it is {container} ({ifname})")),
+        None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("it has the link {veth}")),
     };
-    if let Some(container) = container {
+    if let Some(description) = description {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
         return Err(
-            Error::config(msg).with_details(format!("it {container}; stop it, or use `cnm network rm --force {name}`"))
+            Error::config(msg).with_details(format!("{description}; stop it, or use `cnm network rm --force {name}`"))
         );
     }
     Ok(())
 }
 
-/// Fails if one of the attachments to a network has a container.
+/// Fails if a container still uses one of these attachments to the network `name`.
 fn refuse_running(name: &str, attachments: &[Attachment]) -> Result<(), Error> {
     let locator = Locator::default();
     let connected = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);

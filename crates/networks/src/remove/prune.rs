@@ -1,9 +1,10 @@
-//! Removes what belongs to deleted sandboxes, for `cnm prune` and `cnm network rm`.
+//! Removes the stale state of deleted containers, for `cnm prune` and `cnm network rm`.
 //!
-//! First calls DEL for each attachment whose endpoint is gone, then GC of the plugins. GC removes everything of the
-//! attachments that are not in its list. So these are listed: the attachments that runtimes have saved, and those that
-//! exist in the kernel. If the configuration of a network was deleted, there is no plugin to call, so the links that
-//! the plugins of cnm created for it are deleted here.
+//! Pruning first calls DEL for each attachment whose endpoint is gone, and then calls each plugin's GC. GC removes the
+//! state of every attachment that the request does not list as valid. So the request lists the saved attachments that
+//! are still in use, and also the endpoints that exist in the kernel without a saved result.
+//!
+//! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,22 +30,22 @@ use crate::remove::unknown;
 use crate::store;
 use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};
 
-/// What is removed, and what stays.
+/// The options of `cnm prune`, which select the attachments to remove.
 #[derive(Debug, Clone, Default)]
 pub struct PruneOptions {
     /// Also disconnect the containers that still exist.
     pub all: bool,
-    /// Containers that stay in any case.
+    /// The containers that `--keep` protects from being disconnected.
     pub keep: Vec<Keep>,
     /// Only report what would be removed.
     pub dry_run: bool,
 }
 
-/// A container that stays connected in any case.
+/// An argument of `--keep`: a container that pruning must not disconnect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keep {
     container_id: String,
-    /// `None`: all interfaces of the container.
+    /// The interface to keep, or `None` to keep all of the container's interfaces.
     ifname: Option<String>,
 }
 
@@ -63,20 +64,20 @@ impl Keep {
     }
 }
 
-/// What was removed of one network, or would be removed (`--dry-run`).
+/// What pruning has removed from one network, or would remove with `--dry-run`.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The name of the network.
     pub network: String,
     /// The disconnected attachments.
     pub removed: Vec<Attachment>,
-    /// The attachments that stay.
+    /// The attachments that stay connected.
     pub kept: Vec<Attachment>,
-    /// Deleted links of the host, for a network without configuration.
+    /// The names of the deleted host links. They are listed only for a network whose configuration was deleted.
     pub links: Vec<String>,
     /// The plugins whose GC was called.
     pub called: Vec<String>,
-    /// What was not done, and why.
+    /// A note for the user that explains why GC was skipped for some or all plugins.
     pub note: Option<String>,
     /// Whether the network itself was removed.
     pub is_network_removed: bool,
@@ -87,7 +88,7 @@ impl Report {
         Self { network: network.to_owned(), ..Self::default() }
     }
 
-    /// This report, or an error if there are errors.
+    /// Returns this report if `errors` is empty, and otherwise one error that combines them.
     fn or_errors(self, errors: &[Error]) -> Result<Self, Error> {
         if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
     }
@@ -98,13 +99,13 @@ impl Report {
     }
 }
 
-/// How long the kernel may need to delete a network namespace that has lost its path.
+/// How long the kernel may need to delete a network namespace after its bind mount was removed.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to poll whether the kernel has deleted a network namespace.
 const DELETION_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until the kernel has deleted the sandboxes whose paths were just deleted. Until then, they look like those in
-/// which a process still runs, and would be kept. The sockets of the resolver delay the deletion.
+/// Waits until the kernel has destroyed the network namespaces whose paths were just deleted. Until then, their links
+/// still exist, so pruning would mistake them for running containers.
 ///
 /// # Errors
 /// If the attachments or the links cannot be read.
@@ -116,17 +117,18 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
         return Ok(());
     }
 
+    // The resolver's sockets keep a namespace alive, so ask the resolver to close them.
     dns::close_deleted_sandboxes();
-    // No event reports that a macvlan's namespace was deleted.
+    // Poll, because the host gets no notification when the namespace of a macvlan container is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
-        deleted.retain(|attachment| connected.iter().any(|endpoint| is_of(attachment, endpoint)));
+        deleted.retain(|attachment| connected.iter().any(|endpoint| has_endpoint(attachment, endpoint)));
         Ok(deleted.is_empty())
     })
     .map(drop)
 }
 
-/// The networks of `cnm network create` that no container uses.
+/// Returns the networks that `cnm network create` has created and that no container uses.
 ///
 /// # Errors
 /// If configurations or results cannot be read.
@@ -134,22 +136,22 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
-    let existing = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
-    let mut used: BTreeSet<&String> = existing.map(|attachment| &attachment.network).collect();
-    used.extend(connected.iter().map(|endpoint| &endpoint.network));
+    let running = attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use);
+    let mut used_networks: BTreeSet<&String> = running.map(|attachment| &attachment.network).collect();
+    used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
-    // With `ingress`, this host serves the containers of others.
+    // A network with `ingress` is never unused: this host publishes the ports of other hosts' containers.
     networks.retain(|network| {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
-            && !used.contains(&network.name)
+            && !used_networks.contains(&network.name)
             && matches!(unknown::find_veth(runtime, network, &attachments), Ok(None))
     });
     Ok(networks)
 }
 
-/// Removes what deleted sandboxes have left in the network with this name or id.
+/// Removes the stale state of deleted containers from the network with this name or id.
 ///
 /// # Errors
 /// If there is no such network, or something cannot be removed.
@@ -178,17 +180,18 @@ pub fn prune_all(
     if !options.dry_run {
         runtime.cache.remove_empty_files();
     }
-    let mut existing: BTreeSet<String> = lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
-    existing.extend(runtime.attachments()?.into_iter().map(|attachment| attachment.network));
+    let mut networks_with_state: BTreeSet<String> =
+        lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
+    networks_with_state.extend(runtime.attachments()?.into_iter().map(|attachment| attachment.network));
 
     let mut results = Vec::new();
     for network in progress::count("network", store::networks(runtime)?) {
-        let exists = existing.remove(&network.name);
-        if (exists || !network.is_built_in()) && !skipped.contains(&network) {
+        let has_state = networks_with_state.remove(&network.name);
+        if (has_state || !network.is_built_in()) && !skipped.contains(&network) {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
         }
     }
-    for name in progress::count("deleted network", existing) {
+    for name in progress::count("deleted network", networks_with_state) {
         let result = Pruner::with_lock(runtime, options, &name, |pruner| pruner.prune_without_configuration(&name));
         if !result.as_ref().is_ok_and(Report::is_empty) {
             results.push(result);
@@ -197,7 +200,7 @@ pub fn prune_all(
     Ok(results)
 }
 
-/// Removes what belongs to deleted sandboxes in one network.
+/// Removes the stale state of deleted containers from one network.
 pub(crate) struct Pruner<'a> {
     runtime: &'a Runtime,
     options: &'a PruneOptions,
@@ -221,8 +224,8 @@ impl<'a> Pruner<'a> {
         })
     }
 
-    /// Locks a network, and prunes it with the attachments that exist then. GC would disconnect a container that `cnm`
-    /// has connected since the attachments were read.
+    /// Locks a network, reads its attachments, and calls `prune`. Without the lock, `cnm connect` could add a container
+    /// after the attachments were read, and GC would disconnect that container.
     fn with_lock(
         runtime: &'a Runtime,
         options: &'a PruneOptions,
@@ -233,16 +236,18 @@ impl<'a> Pruner<'a> {
         prune(&Self::new(runtime, options, network)?)
     }
 
+    /// Calls DEL for a network's stale attachments, and then the GC of its plugins.
     pub(crate) fn prune_network(&self, network: &NetworkConfig) -> Result<Report, Error> {
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_invalid(&mut report);
-        report.kept.extend(self.connected_elsewhere());
+        report.kept.extend(self.unsaved_attachments());
         if self.options.dry_run {
             return report.or_errors(&errors);
         }
 
-        // GC would release the addresses of containers that are in no list.
+        // Skip GC if the network has an unknown container. That container cannot be listed as valid, so GC would
+        // release its addresses.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -251,37 +256,45 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        let mut valid = self.valid_attachments(&report.kept);
+        let mut valid_attachments = self.valid_attachments(&report.kept);
         if definitions::definition(network).is_some() || network.metadata.origin == Origin::Docker {
-            valid.extend(
+            valid_attachments.extend(
                 recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
             );
         }
 
+        errors.extend(self.call_gc(network, &valid_attachments, &mut report));
+        report.or_errors(&errors)
+    }
+
+    /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
+    fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
+        let mut errors = Vec::new();
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
-            let kind = &plugin.name;
+            let plugin_name = &plugin.name;
             // `disableGC` protects containers that the caller of GC does not know. cnm finds its own plugins'
             // containers in the kernel, so it obeys the key only for other projects' plugins.
-            if network.disable_gc && !runtime.is_own_plugin(kind) {
-                notes.push(format!("{kind} has not cleaned up: the configuration has disableGC"));
+            if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
+                notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
             let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
-                notes.push(format!("{kind} has not cleaned up: that needs plugins for CNI 1.1.0"));
+                notes.push(format!("{plugin_name} has not cleaned up: that needs plugins for CNI 1.1.0"));
                 continue;
             };
-            // The specification has the first key. libcni also sends the second one since 1.2.3.
-            request["cni.dev/valid-attachments"] = json!(valid);
-            request["cni.dev/attachments"] = json!(valid);
+            // The CNI specification defines `cni.dev/valid-attachments`. Go's libcni also sends the list as
+            // `cni.dev/attachments` since version 1.2.3, so send both keys.
+            request["cni.dev/valid-attachments"] = json!(valid_attachments);
+            request["cni.dev/attachments"] = json!(valid_attachments);
             match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
-                Ok(_) => report.called.push(kind.clone()),
+                Ok(_) => report.called.push(plugin_name.clone()),
                 Err(error) => errors.push(error),
             }
         }
         report.note = Some(notes.join("\n  ")).filter(|notes| !notes.is_empty());
-        report.or_errors(&errors)
+        errors
     }
 
     /// Prunes a network whose configuration was deleted: uses the configurations that are saved with the attachments,
@@ -303,7 +316,8 @@ impl<'a> Pruner<'a> {
         report.or_errors(&errors)
     }
 
-    /// Detaches the attachments of the network that are not valid. Adds all to the report, and returns the errors.
+    /// Calls DEL for the network's stale attachments. Records the kept and the removed attachments in the report, and
+    /// returns the errors.
     fn detach_invalid(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         for attachment in progress::count("container", &self.attachments) {
@@ -326,18 +340,23 @@ impl<'a> Pruner<'a> {
         detach(self.runtime, &resolved)
     }
 
-    /// Whether an attachment is kept: its endpoint exists, or `--keep` names it.
+    /// Whether an attachment stays connected: `--keep` names it, or its endpoint exists and `--all` is not set.
     fn is_valid(&self, attachment: &Attachment) -> bool {
         let Attachment { container_id, ifname, .. } = attachment;
-        self.options.keep.iter().any(|keep| keep.matches(container_id, ifname))
-            || (!self.options.all
-                && (self.locator.locate(attachment).is_in_use
-                    || self.connected.iter().any(|endpoint| is_of(attachment, endpoint))))
+        if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {
+            return true;
+        }
+        if self.options.all {
+            return false;
+        }
+        self.locator.locate(attachment).is_in_use
+            || self.connected.iter().any(|endpoint| has_endpoint(attachment, endpoint))
     }
 
-    /// The attachments that exist in the kernel, and are not saved where `cnm` reads them.
-    fn connected_elsewhere(&self) -> impl Iterator<Item = Attachment> {
-        let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| is_of(attachment, endpoint));
+    /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result. With `--all`, returns
+    /// none, so that GC removes them.
+    fn unsaved_attachments(&self) -> impl Iterator<Item = Attachment> {
+        let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| has_endpoint(attachment, endpoint));
         self.connected.iter().filter(move |endpoint| !self.options.all && !is_saved(endpoint)).map(|endpoint| {
             Attachment {
                 network: endpoint.network.clone(),
@@ -348,21 +367,21 @@ impl<'a> Pruner<'a> {
         })
     }
 
-    /// The value of `cni.dev/valid-attachments`.
+    /// Returns the attachments that GC must keep, as the value of `cni.dev/valid-attachments`.
     ///
-    /// An attachment that `--keep` names may belong to a runtime that saves its results elsewhere. If its interface is
-    /// not named, it is probably `eth0`.
+    /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
+    /// elsewhere. Its interface defaults to `eth0`.
     fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
         let saved = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
         let is_saved = |keep: &&Keep| saved.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
-        let others = self.options.keep.iter().filter(|keep| !is_saved(keep));
-        let others = others.map(|keep| (keep.container_id.as_str(), keep.ifname.as_deref().unwrap_or("eth0")));
-        saved.clone().chain(others).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
+        let unsaved = self.options.keep.iter().filter(|keep| !is_saved(keep));
+        let unsaved = unsaved.map(|keep| (keep.container_id.as_str(), keep.ifname.as_deref().unwrap_or("eth0")));
+        saved.clone().chain(unsaved).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
     }
 }
 
 /// Whether an endpoint in the kernel belongs to a saved attachment.
-fn is_of(attachment: &Attachment, endpoint: &Owner) -> bool {
+fn has_endpoint(attachment: &Attachment, endpoint: &Owner) -> bool {
     let Owner { network, container, ifname } = endpoint;
     (&attachment.network, &attachment.container_id, &attachment.ifname) == (network, container, ifname)
 }

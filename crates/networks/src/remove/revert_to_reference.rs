@@ -1,8 +1,9 @@
-//! Hands running containers over to the plugins that take the place of cnm's, usually the reference plugins.
+//! Hands running containers over to the successors: the plugins that replace cnm's, usually the reference plugins.
 //!
-//! Their DEL does not know the tables of cnm. So the next `portmap` publishes the ports again, and masquerading gets
-//! the rules that the next driver expects. Both exist before anything is deleted, so no connection is interrupted. The
-//! rules that a network's containers share stay.
+//! A successor's DEL cannot delete rules from cnm's nftables tables. So the successor of `portmap` is called to publish
+//! the ports again, and cnm adds the iptables masquerading rules that the successor of the driver expects. The new
+//! rules exist before any old rule is deleted, so no connection is interrupted. The rules that a network's containers
+//! share are kept.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,34 +36,35 @@ use crate::store;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RevertReport {
-    /// The containers that the next plugins can disconnect, and start again as they are.
+    /// The containers that no longer depend on cnm: the replacing plugins can disconnect and reconnect them.
     pub handed_over: Vec<Container>,
-    /// The containers that need something of cnm.
+    /// The containers that still depend on cnm, and must be restarted.
     pub to_restart: Vec<Container>,
-    /// The networks whose next containers would miss something of cnm, with what that is.
+    /// The networks whose configuration depends on cnm, by name, each with the reasons.
     pub networks_to_change: BTreeMap<String, Vec<String>>,
 }
 
 /// A running container in a network.
 #[derive(Debug, Serialize)]
 pub struct Container {
-    /// Its name and its interface.
+    /// The container's name and interface, like `app (eth0)`.
     pub container: String,
     /// The name of the network.
     pub network: String,
-    /// What it needs of cnm.
+    /// The reasons why the container still depends on cnm. Empty if it was handed over.
     pub reasons: Vec<String>,
 }
 
-/// Hands over the containers that cnm has connected. `leaving` is the directory of a package that is about to be
-/// removed. It can be repeated.
+/// Hands the containers that cnm has connected over to the plugins that replace cnm's. Calling it again is safe.
+///
+/// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory.
 ///
 /// # Errors
 /// If the containers cannot be listed. A container that cannot be handed over is no error, but is reported.
-pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<RevertReport, Error> {
+pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) -> Result<RevertReport, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
-    let mut successors = Successors { runtime, leaving, known: BTreeMap::new(), versions: BTreeMap::new() };
+    let mut successors = Successors { runtime, removed_directory, by_name: BTreeMap::new(), versions: BTreeMap::new() };
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let networks = store::networks(runtime)?;
     let mut containers = Vec::new();
@@ -78,9 +80,9 @@ pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<
         }
 
         let located = attachment.with_netns(&endpoint.netns);
-        let stored = networks.iter().find(|network| network.name == attachment.network);
+        let stored_network = networks.iter().find(|network| network.name == attachment.network);
         let reasons = match network_of(runtime, attachment) {
-            Ok(network) if successors.loses_driver(stored.unwrap_or(&network)) => {
+            Ok(network) if successors.loses_driver(stored_network.unwrap_or(&network)) => {
                 vec![
                     "its network driver is removed, so its runtime can neither disconnect it nor free its ports".into(),
                 ]
@@ -100,12 +102,17 @@ pub fn revert_to_reference(runtime: &Runtime, leaving: Option<&Path>) -> Result<
             });
         }
     }
-    // The next plugins may have disconnected containers already, without knowing these rules.
+    // The replacing plugins may have disconnected containers already. Their DEL leaves cnm's rules behind.
     lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
 
-    let needs = networks.iter().filter(|network| !network.is_built_in());
-    let needs = needs.map(|network| (network.name.clone(), successors.find_needs_of_network(network)));
-    let networks_to_change = needs.filter(|(_, reasons)| !reasons.is_empty()).collect();
+    let mut networks_to_change = BTreeMap::new();
+    for network in networks.iter().filter(|network| !network.is_built_in()) {
+        let reasons = successors.find_network_dependencies(network);
+        if !reasons.is_empty() {
+            networks_to_change.insert(network.name.clone(), reasons);
+        }
+    }
+
     let (handed_over, to_restart) = containers.into_iter().partition(|container| container.reasons.is_empty());
     Ok(RevertReport { handed_over, to_restart, networks_to_change })
 }
@@ -117,11 +124,13 @@ enum Ports {
     NoneOrElsewhere,
 }
 
-/// The plugins that runtimes call from now on.
+/// Finds the successors, the plugins that runtimes will call in place of cnm's, and hands containers over to them.
 struct Successors<'a> {
     runtime: &'a Runtime,
-    leaving: Option<&'a Path>,
-    known: BTreeMap<String, Successor>,
+    /// The plugin directory of cnm's package, if the package is about to be removed.
+    removed_directory: Option<&'a Path>,
+    /// The successors that were already looked up, by plugin name.
+    by_name: BTreeMap<String, Successor>,
     /// The CNI versions that other projects' plugins support, by the path of the binary.
     versions: BTreeMap<PathBuf, Vec<String>>,
 }
@@ -131,7 +140,7 @@ struct Successors<'a> {
 enum Successor {
     /// Another project's plugin, at this path.
     Foreign(PathBuf),
-    /// cnm's plugin, which has not replaced another project's plugin.
+    /// cnm's plugin stays installed, because there is no replaced plugin to restore.
     Own,
     /// No binary: cnm's plugin is removed with its package.
     Removed,
@@ -141,47 +150,52 @@ enum Successor {
 
 impl Successors<'_> {
     fn find(&mut self, name: &str) -> Successor {
-        let Self { runtime, leaving, known, .. } = self;
-        known.entry(name.to_owned()).or_insert_with(|| find_successor(&runtime.path, *leaving, name)).clone()
+        let Self { runtime, removed_directory, by_name, .. } = self;
+        by_name
+            .entry(name.to_owned())
+            .or_insert_with(|| find_successor(&runtime.path, *removed_directory, name))
+            .clone()
     }
 
-    /// Whether the network has a driver for podman or Docker, which is removed with the package.
+    /// Whether the network uses cnm's driver for podman or Docker, and that driver is being removed with the package.
     fn loses_driver(&self, network: &NetworkConfig) -> bool {
-        self.leaving.is_some() && matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
+        self.removed_directory.is_some() && matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
     }
 
-    /// What the next containers of a network would miss. Plugins of cnm that stay miss nothing.
-    fn find_needs_of_network(&mut self, network: &NetworkConfig) -> Vec<String> {
+    /// Returns the reasons why a network's configuration would not work for new containers after the revert. A cnm
+    /// plugin that stays installed is no such reason.
+    fn find_network_dependencies(&mut self, network: &NetworkConfig) -> Vec<String> {
         if self.loses_driver(network) {
             return vec!["its driver is removed".into()];
         }
 
         let mut reasons = Vec::new();
-        let mut outdated = Vec::new();
+        let mut outdated_plugins = Vec::new();
         for plugin in &network.plugins {
             let conf = Node::root(&plugin.conf);
             let ipam = plugin.ipam();
             let ipam = ipam.as_ref().and_then(|ipam| Some((ipam.name()?, ipam.node())));
             for (name, conf) in [(plugin.name.as_str(), &conf)].into_iter().chain(ipam) {
                 match self.find(name) {
-                    Successor::Removed => reasons.extend(self.find_needs(name, conf)),
-                    Successor::Foreign(program) => {
+                    Successor::Removed => reasons.extend(self.find_dependency_on_cnm(name, conf)),
+                    Successor::Foreign(binary) => {
                         reasons.extend(describe_own_keys(name, conf));
-                        if !self.supports(&program, &network.version) {
-                            outdated.push(name.to_owned());
+                        if !self.supports(&binary, &network.version) {
+                            outdated_plugins.push(name.to_owned());
                         }
                     }
                     Successor::Own | Successor::Unknown => {}
                 }
             }
         }
-        if !outdated.is_empty() {
-            reasons.push(format!("these plugins lack CNI {}: {}", network.version, outdated.join(", ")));
+        if !outdated_plugins.is_empty() {
+            reasons.push(format!("these plugins lack CNI {}: {}", network.version, outdated_plugins.join(", ")));
         }
         reasons
     }
 
-    /// Converts the rules of an attachment. Returns what it still needs of cnm.
+    /// Converts an attachment's firewall rules to the form that the replacing plugins expect. Returns the reasons why
+    /// the container still depends on cnm.
     fn convert_attachment(
         &mut self,
         firewall: &mut HostFirewall,
@@ -189,61 +203,65 @@ impl Successors<'_> {
         attachment: &Attachment,
         ports: Ports,
     ) -> Vec<String> {
-        // A runtime may have chosen another one of `cniVersions` than cnm would.
+        // Prefer the CNI version of the saved result: the runtime may have chosen a different entry of `cniVersions`
+        // than cnm would.
         let version = attachment.result.as_ref().and_then(|result| result.get("cniVersion")?.as_str());
         let version = version.unwrap_or(&network.version);
         let mut reasons = Vec::new();
-        let mut outdated = Vec::new();
+        let mut outdated_plugins = Vec::new();
         for plugin in &network.plugins {
-            reasons.extend(self.find_needs(&plugin.name, &Node::root(&plugin.conf)));
+            reasons.extend(self.find_dependency_on_cnm(&plugin.name, &Node::root(&plugin.conf)));
             if let Some(ipam) = plugin.ipam()
                 && let Some(name) = ipam.name()
             {
-                reasons.extend(self.find_needs(name, ipam.node()));
+                reasons.extend(self.find_dependency_on_cnm(name, ipam.node()));
             }
 
-            let Successor::Foreign(program) = self.find(&plugin.name) else { continue };
-            if !self.supports(&program, version) {
-                outdated.push(plugin.name.as_str());
+            let Successor::Foreign(binary) = self.find(&plugin.name) else { continue };
+            if !self.supports(&binary, version) {
+                outdated_plugins.push(plugin.name.as_str());
             }
             let converted = match plugin.kind() {
                 PluginKind::Bridge | PluginKind::Ptp => convert_masquerading(firewall, plugin, attachment)
                     .map_err(|error| format!("its masquerading was not handed over: {error}")),
                 PluginKind::Portmap if ports == Ports::InCnmTables => {
-                    convert_ports(self.runtime, firewall, network, plugin, &program, attachment)
+                    convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
                         .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
                 }
-                // Its CHECK fails without its own rules, and Nomad then ends the container.
-                PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &program, attachment)
+                // CHECK of the reference plugin `firewall` fails unless it finds its own rules, and Nomad then stops
+                // the container.
+                PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &binary, attachment)
                     .map_err(|error| format!("its firewall rules were not handed over: {error}")),
                 _ => Ok(()),
             };
             reasons.extend(converted.err());
         }
-        if !outdated.is_empty() {
+        if !outdated_plugins.is_empty() {
             reasons.push(format!(
                 "these plugins cannot disconnect it, because they lack CNI {version}: {}",
-                outdated.join(", ")
+                outdated_plugins.join(", ")
             ));
         }
         reasons
     }
 
-    /// Whether a plugin supports a version of CNI. One that does not list its versions counts as supporting it.
-    fn supports(&mut self, program: &Path, version: &str) -> bool {
-        let ask = || {
-            let stdout =
-                delegate::execute(program, &[("CNI_COMMAND", "VERSION")], br#"{"cniVersion":"1.0.0"}"#).ok()?;
+    /// Whether a plugin supports a version of CNI. If its VERSION command fails, support is assumed.
+    fn supports(&mut self, binary: &Path, version: &str) -> bool {
+        let query_versions = || {
+            let stdout = delegate::execute(binary, &[("CNI_COMMAND", "VERSION")], br#"{"cniVersion":"1.0.0"}"#).ok()?;
             serde_json::from_value(serde_json::from_slice::<Value>(&stdout).ok()?["supportedVersions"].take()).ok()
         };
-        let versions = self.versions.entry(program.to_owned()).or_insert_with(|| ask().unwrap_or_default());
+        let versions = self.versions.entry(binary.to_owned()).or_insert_with(|| query_versions().unwrap_or_default());
         versions.is_empty() || version.is_empty() || versions.iter().any(|supported| supported == version)
     }
 
-    /// What the successor of a plugin cannot do for a container with this configuration.
-    fn find_needs(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
+    /// Returns the reason why a container that uses the plugin `name` with this configuration still depends on cnm.
+    /// Returns `None` if it does not.
+    fn find_dependency_on_cnm(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
         match self.find(name) {
-            Successor::Own => Some(format!("it uses the plugin {name} of cnm, which has replaced no other")),
+            Successor::Own => {
+                Some(format!("it uses the plugin {name} of cnm, and there is no replaced plugin to restore"))
+            }
             Successor::Removed => {
                 Some(format!("its plugin {name} is removed, and no other one is installed in its place"))
             }
@@ -259,16 +277,19 @@ impl Successors<'_> {
     }
 }
 
-/// Searches the directories of `path` for a plugin, as they are after the package in `leaving` is removed.
-fn find_successor(path: &str, leaving: Option<&Path>, name: &str) -> Successor {
-    // A runtime that has called the package's plugin may know no other directory.
-    let is_packaged = leaving.is_some_and(|leaving| leaving.join(name).exists());
+/// Finds the binary that runtimes will execute for the plugin `name`. Searches the directories of `path` as if cnm's
+/// package had already been removed from `removed_directory`.
+fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> Successor {
+    // If cnm's package provides the plugin, ignore other projects' plugins in other directories: the runtime may search
+    // only the package's directory.
+    let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
-        let program = directory.join(name);
-        match is_own_binary(&program) {
-            Ok(false) if is_packaged && Some(directory) != leaving => {}
-            Ok(false) => return Successor::Foreign(program),
-            Ok(true) if Some(directory) == leaving => {
+        let binary = directory.join(name);
+        match is_own_binary(&binary) {
+            Ok(false) if is_packaged && Some(directory) != removed_directory => {}
+            Ok(false) => return Successor::Foreign(binary),
+            Ok(true) if Some(directory) == removed_directory => {
+                // dpkg-divert keeps the replaced plugin under this name until the package is removed.
                 let diverted = directory.join(format!("{name}.distrib"));
                 if fs::exists(&diverted).unwrap_or_default() {
                     return Successor::Foreign(diverted);
@@ -282,7 +303,7 @@ fn find_successor(path: &str, leaving: Option<&Path>, name: &str) -> Successor {
     Successor::Unknown
 }
 
-/// Names the keys of a plugin's configuration that the reference plugin ignores, if it has some.
+/// Returns a message that lists the configuration keys which only cnm's plugin supports, or `None` if there are none.
 fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
     let keys = own_keys::of_plugin(name, conf);
     (!keys.is_empty()).then(|| format!("the reference plugin {name} ignores {}", own_keys::join_names(&keys)))
@@ -292,13 +313,14 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment: &Attachment) -> Result<(), Error> {
     let conf = driver.driver_conf();
     let owner = attachment.owner();
-    let is_of_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
-    // The additional rules would override an outbound address, or a gateway mode without NAT.
-    let overrides = driver.kind() == PluginKind::Bridge
+    let is_connected_by_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
+    // Do not add masquerading rules if the network has a fixed outbound address or a gateway mode without NAT: the
+    // rules would override that setting.
+    let has_custom_nat = driver.kind() == PluginKind::Bridge
         && Family::BOTH.into_iter().any(|family| {
             conf.outbound_address(family).is_some() || conf.gateway_mode(family) == Some(GatewayMode::WithoutNat)
         });
-    if !is_of_cnm || !conf.masquerades()? || overrides {
+    if !is_connected_by_cnm || !conf.masquerades()? || has_custom_nat {
         return Ok(());
     }
 
@@ -306,39 +328,43 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
     Ok(firewall.masquerade_by_iptables(&owner, &addresses)?)
 }
 
-/// Lets `program` publish the ports of an attachment, and deletes them from the tables of cnm.
+/// Publishes an attachment's ports with the replacing `portmap` binary, and then deletes them from cnm's nftables
+/// tables.
 fn convert_ports(
     runtime: &Runtime,
     firewall: &mut HostFirewall,
     network: &NetworkConfig,
     portmap: &Plugin,
-    program: &Path,
+    binary: &Path,
     attachment: &Attachment,
 ) -> Result<(), Error> {
     if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
-        return Err(Error::config(format!("without {name}, they would be published at other addresses")));
+        return Err(Error::config(format!(
+            "the reference portmap ignores {name}, so it would publish them at other addresses"
+        )));
     }
 
-    add_by_successor(runtime, network, portmap, program, attachment)?;
+    add_by_successor(runtime, network, portmap, binary, attachment)?;
     Ok(firewall.delete_ports_in_nftables(&attachment.owner())?)
 }
 
-/// Calls ADD of `program` in the place of a chained plugin.
+/// Calls ADD of `binary`, which replaces the chained `plugin`, so that it creates its own rules for the attachment.
 fn add_by_successor(
     runtime: &Runtime,
     network: &NetworkConfig,
     plugin: &Plugin,
-    program: &Path,
+    binary: &Path,
     attachment: &Attachment,
 ) -> Result<(), Error> {
     // The reference plugins before 1.6 do not support CNI 1.1.0.
     let version = network.known_version()?.min(Version::V1_0_0).as_str().to_owned();
     let network = NetworkConfig { version, ..network.clone() };
     let chain = PluginChain::new(runtime, &network, attachment)?;
-    let added = chain.call_program(Command::Add, plugin, program);
-    // The runtime may have stopped the container meanwhile. Its DEL has not seen the new rules then.
+    let added = chain.call_program(Command::Add, plugin, binary);
+    // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. The runtime's DEL may have run
+    // before the new rules existed.
     if added.is_err() || !runtime.cache.contains(attachment) {
-        let deleted = chain.call_program(Command::Del, plugin, program);
+        let deleted = chain.call_program(Command::Del, plugin, binary);
         added.and(deleted)?;
     }
     Ok(())

@@ -34,7 +34,7 @@ pub const STATE_DIRECTORIES: [&str; 6] = [
     "/run/docker/plugins",
     "/run/netns",
 ];
-/// The files and directories that only cnm uses, beside the locks and what [`membership::leave`] deletes.
+/// The state files and directories that only cnm uses. Lock files and the cluster's files are deleted separately.
 const OWN_STATE: [&str; 7] = [
     "/var/lib/cnm",
     "/run/cnm-repaired",
@@ -44,7 +44,7 @@ const OWN_STATE: [&str; 7] = [
     "/run/overlay-agent.drained",
     "/run/docker/plugins/cnm-overlay.sock",
 ];
-/// How many containers an error names.
+/// The maximum number of containers that an error message lists.
 const MAX_NAMED_CONTAINERS: usize = 5;
 
 /// What [`clear_host`] has done.
@@ -56,10 +56,10 @@ pub struct Cleared {
     pub has_left_cluster: bool,
 }
 
-/// Checks that nothing needs cnm.
+/// Checks that no container or engine depends on cnm, so that cnm can be uninstalled.
 ///
 /// # Errors
-/// If a container uses a plugin or a network of cnm, or podman or Docker has a network with a driver of cnm.
+/// If a container uses one of cnm's plugins or networks, or a podman or Docker network uses cnm's driver.
 pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     prune::wait_for_deleted_sandboxes(runtime)?;
     let mut attachments = runtime.attachments()?;
@@ -78,12 +78,13 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         }
     }
     if !connected.is_empty() {
-        let more = if connected.len() > MAX_NAMED_CONTAINERS { ", …" } else { "" };
+        let ellipsis = if connected.len() > MAX_NAMED_CONTAINERS { ", …" } else { "" };
         connected.truncate(MAX_NAMED_CONTAINERS);
-        return Err(Error::config(format!("containers are connected: {}{more}", connected.join(", "))).with_details(
-            "stop them, or disconnect all of a network with `cnm prune --all NETWORK`. After \
-             `cnm uninstall --restore-plugins`, it is enough to restart them at any time",
-        ));
+        return Err(Error::config(format!("containers are connected: {}{ellipsis}", connected.join(", ")))
+            .with_details(
+                "stop them, or disconnect all containers of a network with `cnm prune --all NETWORK`. If you have run \
+                 `cnm uninstall --restore-plugins`, it is enough to restart the containers, at any time",
+            ));
     }
 
     for network in multi_engine::descriptions(runtime)? {
@@ -94,45 +95,50 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         };
         let name = &network.name;
         let file = network.file.display();
-        return Err(Error::config(format!("the network {name} of {engine} has a driver of cnm"))
+        return Err(Error::config(format!("the network {name} of {engine} uses cnm's network driver"))
             .with_details(format!("run `{engine} network rm {name}`; if {engine} is not installed, delete {file}")));
     }
     Ok(())
 }
 
-/// Whether a container that another project's driver has connected uses no plugin, port or network of cnm.
+/// Whether a container that another project's driver has connected works without cnm: it uses none of cnm's plugins or
+/// networks, and has no published port in cnm's tables.
 fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
-    let is_of_cnm = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
+    let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let has_own_plugin = |network: NetworkConfig| {
         let ipam = network.ipam().and_then(|ipam| ipam.name());
-        network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(|kind| runtime.is_own_plugin(kind))
+        network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(|name| runtime.is_own_plugin(name))
     };
     let ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());
 
     attachment.result.is_some()
-        && !networks.iter().any(|network| network.name == attachment.network && is_of_cnm(network))
+        && !networks.iter().any(|network| network.name == attachment.network && is_cnm_network(network))
         && network_of(runtime, attachment).is_ok_and(|network| !has_own_plugin(network))
         && ports.is_ok_and(|has_ports| !has_ports)
 }
 
-/// What [`clear_host`] would do.
+/// Returns what [`clear_host`] would remove, without changing anything.
 pub fn plan(runtime: &Runtime) -> Result<Cleared, Error> {
-    let networks = store::networks(runtime)?.into_iter().filter(is_removed).map(|network| network.name).collect();
+    let networks =
+        store::networks(runtime)?.into_iter().filter(is_created_by_cnm).map(|network| network.name).collect();
     Ok(Cleared { networks, has_left_cluster: membership::is_member() })
 }
 
 /// Whether `cnm network create` has written the file of a network.
-fn is_removed(network: &NetworkConfig) -> bool {
+fn is_created_by_cnm(network: &NetworkConfig) -> bool {
     network.metadata.origin == Origin::Cnm && !network.is_built_in()
 }
 
-/// Removes the networks of `cnm network create`, leaves the cluster, and deletes the links, firewall tables and state
-/// of cnm. Call [`check_unused`] first. Configurations that somebody else has written stay.
+/// Removes the networks that `cnm network create` has created, leaves the cluster, and deletes cnm's links, firewall
+/// tables and state. Other network configuration files are kept. Call [`check_unused`] first.
 pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     let networks = remove_networks(runtime)?;
     let has_left_cluster = membership::is_member();
     if has_left_cluster && membership::leave_when_idle(runtime)?.is_none() {
-        runtime.warn("overlay-agent did not run, so free this host's subnets on another one: cnm cluster rm HOST");
+        runtime.warn(
+            "overlay-agent did not run, so this host's subnets are still reserved; \
+             release them on another host with: cnm cluster rm HOST",
+        );
     }
 
     delete_tunnels(&mut Linux::open(None)?)?;
@@ -146,14 +152,14 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     Ok(Cleared { networks, has_left_cluster })
 }
 
-/// Removes the networks of `cnm network create`, and returns their names. Of others, it deletes what the plugins of cnm
-/// have created.
+/// Removes the networks that `cnm network create` has created, and returns their names. Other networks keep their
+/// configuration files, and lose only the stale state that cnm's plugins have created.
 fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut removed = Vec::new();
     let mut has_built_in_bridge = false;
     for network in store::networks(runtime)? {
         has_built_in_bridge |= default_bridge::is_replaceable(&network);
-        if is_removed(&network) {
+        if is_created_by_cnm(&network) {
             let _lock = runtime.lock_configurations()?;
             remove_network(runtime, &network, IfInUse::Refuse)?;
             removed.push(network.name);
@@ -161,20 +167,20 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     let mut host = Linux::open(None)?;
-    let mut stale: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
+    let mut stale_networks: BTreeSet<String> = lifecycle::networks_with_links(&mut host)?.into_iter().collect();
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
-    stale.extend(attachments.iter().map(|attachment| attachment.network.clone()));
-    // These are containers of other plugins, which keep their networks.
+    stale_networks.extend(attachments.iter().map(|attachment| attachment.network.clone()));
+    // Skip the networks with running containers. `check_unused` has verified that those containers do not use cnm.
     for running in attachments.iter().filter(|attachment| locator.locate(attachment).is_in_use) {
-        stale.remove(&running.network);
+        stale_networks.remove(&running.network);
     }
-    for name in stale {
-        // A network of other plugins must not prevent the uninstallation.
+    for name in stale_networks {
+        // Only warn: a failure of another project's plugin must not prevent the uninstallation.
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
             runtime.warn(error);
         }
-        // GC keeps the links of a network with `ingress`.
+        // Delete the links explicitly, because GC keeps them for a network with `ingress`.
         lifecycle::delete_unused_links(&mut host, &name)?;
     }
 
@@ -186,23 +192,27 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
-    let existing = host.rules()?;
-    let subnets = existing.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
-    let of_tunnels: Vec<RoutingRule> = subnets
+    let host_rules = host.rules()?;
+    let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
+    let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)
         .flat_map(|subnet| RoutingRule::of_tunnels(ENCRYPTED_UNDERLAY, subnet))
         .collect();
 
-    // The device comes first, because the rules protect it.
+    // Delete the device first, so that it never exists without the routing rules that restrict its traffic.
     let device = LinkName::Name(ENCRYPTED_UNDERLAY.to_owned());
-    let mut changes = Vec::from_iter(host.link(Netns::Host, &device)?.map(|_| Change::DeleteLink(device)));
-    changes.extend(existing.into_iter().filter(|rule| of_tunnels.contains(rule)).map(Change::DeleteRule));
+    let mut changes = Vec::new();
+    if host.link(Netns::Host, &device)?.is_some() {
+        changes.push(Change::DeleteLink(device));
+    }
+    changes.extend(host_rules.into_iter().filter(|rule| tunnel_rules.contains(rule)).map(Change::DeleteRule));
     Ok(host.apply(Netns::Host, &changes).into_iter().collect::<Result<(), _>>()?)
 }
 
 /// Deletes a file, or a directory with its content.
 fn delete_path(path: &Path) -> Result<(), Error> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    let result = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match result {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! Finds containers that the reference plugins have connected, and that no runtime has saved where cnm looks.
+//! Finds unknown containers: the reference plugins have connected them, and cnm finds no saved result for them.
 
 use cni::Error;
 use libcni::cache::Attachment;
@@ -9,26 +9,30 @@ use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Link, LinkName, Netns};
 
-/// The name of a veth on the host that connects such a container to a network of the type `bridge` or `ptp`. `known`
-/// are attachments of the network, which may be deleted by now.
+/// Finds a container without a saved result that the reference plugin `bridge` or `ptp` has connected to the network.
+/// Returns the name of its veth on the host.
+///
+/// The veths of `known_attachments` are ignored, even if their saved results have been deleted meanwhile.
 ///
 /// # Errors
 /// If the links or the saved results cannot be read.
 pub(super) fn find_veth(
     runtime: &Runtime,
     network: &NetworkConfig,
-    known: &[Attachment],
+    known_attachments: &[Attachment],
 ) -> Result<Option<String>, Error> {
     let driver = network.main_plugin();
     let mut host = Linux::open(None)?;
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;
-    let is_in = |veth: &Link, all: &[Attachment]| all.iter().flat_map(recorded_veths).any(|name| name == veth.name);
-    veths.retain(|veth| !is_in(veth, known));
+    let is_recorded_in = |veth: &Link, attachments: &[Attachment]| {
+        attachments.iter().flat_map(recorded_veths).any(|name| name == veth.name)
+    };
+    veths.retain(|veth| !is_recorded_in(veth, known_attachments));
 
-    let mut of_network = Vec::new();
+    let mut network_veths = Vec::new();
     for veth in veths {
-        let belongs = match driver.kind() {
+        let belongs_to_network = match driver.kind() {
             PluginKind::Bridge => {
                 let bridge = network.bridge_name().unwrap_or_default();
                 let master = host.link(Netns::Host, &LinkName::Name(bridge))?;
@@ -41,15 +45,15 @@ pub(super) fn find_veth(
             }
             _ => false,
         };
-        if belongs {
-            of_network.push(veth);
+        if belongs_to_network {
+            network_veths.push(veth);
         }
     }
-    if of_network.is_empty() {
+    if network_veths.is_empty() {
         return Ok(None);
     }
 
-    // Several networks can have the same bridge.
-    let all = runtime.attachments()?;
-    Ok(of_network.into_iter().find(|veth| !is_in(veth, &all)).map(|veth| veth.name))
+    // Several networks can share a bridge, so the veth may belong to a saved attachment of another network.
+    let attachments = runtime.attachments()?;
+    Ok(network_veths.into_iter().find(|veth| !is_recorded_in(veth, &attachments)).map(|veth| veth.name))
 }
