@@ -1,4 +1,4 @@
-//! Finds out by its socket whether a daemon runs, and ends one that does not answer.
+//! Probes a daemon's Unix socket to find out whether the daemon is running, and kills a daemon that hangs.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixStream;
@@ -9,28 +9,28 @@ use system::programs::is_own_binary;
 use system::running::{RunningProcess, Signal};
 use system::socket::{self, Framing, peer};
 
-/// How long a daemon may need for a request that it answers at once. The resolver serves one after the other, and waits
-/// five seconds for a client.
+/// How long to wait for a daemon's response to a ping. The resolver serves its clients one at a time, so another client
+/// that stalls can delay the response by five seconds.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is behind the socket of a daemon.
+/// The state of a daemon, as found by connecting to its socket.
 #[derive(Debug)]
 pub(crate) enum Listener {
-    /// The daemon runs. `None`: in another PID namespace.
+    /// The daemon is running. Its process is `None` if it runs in another PID namespace.
     Running(Option<RunningProcess>),
-    /// It has ended without deleting its socket.
+    /// The daemon has exited without deleting its socket.
     Killed,
-    /// There is no socket.
+    /// The socket file does not exist, or cannot be accessed.
     Absent,
 }
 
 impl Listener {
     pub(crate) fn at(socket: &Path) -> Self {
-        Self::of(&UnixStream::connect(socket))
+        Self::from_connection(&UnixStream::connect(socket))
     }
 
-    fn of(connected: &io::Result<UnixStream>) -> Self {
-        match connected {
+    fn from_connection(connection: &io::Result<UnixStream>) -> Self {
+        match connection {
             Ok(stream) => Self::Running(peer(stream).and_then(|id| RunningProcess::open(id, &[]))),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Killed,
             Err(_) => Self::Absent,
@@ -42,13 +42,14 @@ impl Listener {
 pub(crate) struct OnDemandDaemon {
     pub(crate) name: &'static str,
     pub(crate) socket: PathBuf,
-    /// A request that changes nothing.
+    /// A request without side effects that tests whether the daemon responds, and how the request is terminated.
     ping: (&'static str, Framing),
-    /// Whether cnm has state for the daemon. If not, the DHCP socket may belong to the reference plugin's daemon.
+    /// Returns whether the daemon should be probed. The DHCP daemon is probed only while cnm has leases, because its
+    /// socket may otherwise belong to the reference plugin's daemon.
     is_needed: fn() -> bool,
 }
 
-/// The resolver and the DHCP daemon.
+/// Returns the daemons that plugins start on demand: the resolver and the DHCP daemon.
 pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
     let resolver = dns::Directory::unlocked().socket();
     let dhcp = dhcp::default_socket();
@@ -73,20 +74,20 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
 pub(crate) enum Probe {
     /// The daemon answers, or is not needed.
     Fine,
-    /// It has ended without deleting its socket.
+    /// The daemon has exited without deleting its socket.
     Killed,
-    /// It did not answer, and was killed. The next CHECK or REPAIR starts another one.
+    /// The daemon did not answer, so the probe has killed it. The next CHECK or REPAIR starts a new daemon.
     Hung,
 }
 
 impl OnDemandDaemon {
-    /// Sends a request, and kills the daemon if it does not answer.
+    /// Pings the daemon, and kills it if it does not answer in time.
     pub(crate) fn probe(&self) -> Probe {
         if !(self.is_needed)() {
             return Probe::Fine;
         }
-        let connected = UnixStream::connect(&self.socket);
-        let (process, stream) = match (Listener::of(&connected), &connected) {
+        let connection = UnixStream::connect(&self.socket);
+        let (process, stream) = match (Listener::from_connection(&connection), &connection) {
             (Listener::Running(process), Ok(stream)) => (process, stream),
             (Listener::Killed, _) => return Probe::Killed,
             _ => return Probe::Fine,
@@ -94,12 +95,15 @@ impl OnDemandDaemon {
 
         let (request, framing) = self.ping;
         let response = socket::ask(stream, request, framing, PING_TIMEOUT);
-        if !response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+        let has_timed_out = response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        if !has_timed_out {
             return Probe::Fine;
         }
-        let is_own = |process: &RunningProcess| is_own_binary(&process.path("exe")).unwrap_or(false);
-        let process = process.filter(|process| self.name == dns::PROGRAM || is_own(process));
-        if process.is_some_and(|process| process.end(Signal::SIGKILL).is_ok()) { Probe::Hung } else { Probe::Fine }
+
+        let Some(process) = process else { return Probe::Fine };
+        // Never kill the reference plugin's DHCP daemon, which uses the same socket path.
+        let is_cnm_daemon = self.name == dns::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
+        if is_cnm_daemon && process.end(Signal::SIGKILL).is_ok() { Probe::Hung } else { Probe::Fine }
     }
 }
 

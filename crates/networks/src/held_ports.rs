@@ -1,4 +1,4 @@
-//! Which container has which port of the host, in both backends of `portmap`.
+//! Finds out which container holds each published host port, for both backends of `portmap` (nftables and iptables).
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -20,19 +20,25 @@ pub(crate) struct HeldPort<'a> {
 }
 
 impl HeldPort<'_> {
-    /// Whether it is published at an address of the host. `None` stands for all addresses.
+    /// Whether the port is published on the host address `host`. `None` matches any address, and `0.0.0.0` or `::`
+    /// matches any address of its family.
     pub(crate) fn is_at(&self, host: Option<IpAddr>) -> bool {
-        let is_of_family = host.is_none_or(|host| host.is_ipv6() == self.port.target.0.is_ipv6());
-        is_of_family && self.port.host.zip(host).is_none_or(|(own, host)| host.is_unspecified() || own == host)
+        let Some(host) = host else { return true };
+        let (container_address, _) = self.port.target;
+        if host.is_ipv6() != container_address.is_ipv6() {
+            return false;
+        }
+        host.is_unspecified() || self.port.host.is_none_or(|bound_address| bound_address == host)
     }
 }
 
-/// The ports of the running containers, except those that several containers may have.
+/// Lists the published ports of running containers. Skips networks in which several containers can share a port.
 pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
     list_of(runtime, attachments, NetnsState::Exists)
 }
 
-/// Like [`list`], for the containers whose network namespace has this state.
+/// Lists the published ports of the containers whose network namespace is in the given `state`. Skips networks in which
+/// several containers can share a port.
 pub(crate) fn list_of<'a>(
     runtime: &Runtime,
     attachments: &'a [Attachment],
@@ -62,26 +68,28 @@ pub fn mappings(attachment: &Attachment) -> &[Value] {
 /// A field of an entry of `portMappings`. Keys are case-insensitive, as in Go: containerd writes `HostPort`.
 pub fn mapping_field<'a>(mapping: &'a Value, key: &str) -> &'a Value {
     let mut fields = mapping.as_object().into_iter().flatten();
-    fields.rfind(|(written, _)| same_key(written, key)).map_or(&Value::Null, |(_, value)| value)
+    fields.rfind(|(name, _)| same_key(name, key)).map_or(&Value::Null, |(_, value)| value)
 }
 
-/// The indexes of the attachments that may wait for a port, because an older one has the same number. The oldest is
-/// first.
+/// Returns the indexes of the attachments that may be waiting for a host port, because an older attachment publishes
+/// the same port number. The oldest waiting attachment comes first.
 pub(crate) fn waiting(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
     let mut indexes = Vec::from_iter((0..attachments.len()).filter(|&index| !mappings(&attachments[index]).is_empty()));
     indexes.sort_by_cached_key(|&index| runtime.cache.saved_at(&attachments[index]));
-    let mut taken = HashSet::new();
+    let mut taken_ports = HashSet::new();
     indexes.retain(|&index| {
-        let ports = mappings(&attachments[index]).iter().filter_map(|one| mapping_field(one, "hostPort").as_u64());
+        let ports =
+            mappings(&attachments[index]).iter().filter_map(|mapping| mapping_field(mapping, "hostPort").as_u64());
         let ports: HashSet<u64> = ports.collect();
-        let is_taken = !taken.is_disjoint(&ports);
-        taken.extend(ports);
+        let is_taken = !taken_ports.is_disjoint(&ports);
+        taken_ports.extend(ports);
         is_taken
     });
     indexes
 }
 
-/// Whether several containers of a network can have one port: with `ingress`, or with conditions.
+/// Whether several containers of a network can publish the same host port. They can if `portmap` has `ingress`,
+/// `conditionsV4` or `conditionsV6`.
 pub(crate) fn shares_ports(network: &NetworkConfig) -> bool {
     network.portmaps().any(|portmap| portmap.has_ingress() || portmap.has_conditions())
 }

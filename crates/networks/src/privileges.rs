@@ -1,17 +1,18 @@
-//! Checks that the user is root, and prints the command for sudo.
+//! Checks that the user is root, and otherwise suggests the same command line with `sudo`.
 
 use std::env;
 
 use cni::{Code, Error};
 use system::process::is_root;
 
-/// Variables that change what a command does. sudo removes them from the environment.
+/// The environment variables that affect cnm. The suggested `sudo` command repeats them, because sudo removes them from
+/// the environment.
 const VARIABLES: [&str; 6] = ["NETCONFPATH", "CNI_PATH", "CNI_IFNAME", "CNI_ARGS", "CAP_ARGS", "CNM_TRACE"];
 
 /// Checks that the user is root.
 ///
 /// # Errors
-/// Code 4, with the same command line for sudo.
+/// [`Code::InvalidEnvironment`] if the user is not root. The message shows the current command line with `sudo`.
 pub fn require_root() -> Result<(), Error> {
     if is_root() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What Docker's terms say about a network: its driver, scope and address families.
+//! Describes a network in Docker's terms: its driver, scope and address families.
 
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
@@ -7,10 +7,10 @@ use model::Family;
 /// The name of the interface in a sandbox if the user names none.
 pub(crate) const DEFAULT_IFNAME: &str = "eth0";
 
-/// Docker's name of its own IPAM driver.
+/// The name of Docker's built-in IPAM driver.
 pub const DEFAULT_IPAM: &str = "default";
 
-/// Docker's name of the network's driver. For plugins that Docker does not have, the name of the first plugin.
+/// Returns Docker's name for the network's driver, or the main plugin's name if Docker has no such driver.
 pub fn driver(network: &NetworkConfig) -> &str {
     match network.main_plugin().kind() {
         PluginKind::Overlay => "overlay",
@@ -19,12 +19,12 @@ pub fn driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Whether it is the routed pod network of a Kubernetes node.
+/// Whether the network is the routed pod network of a Kubernetes node.
 pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
     network.name == pod_routes::NETWORK && network.main_plugin().kind() == PluginKind::Ptp
 }
 
-/// `cluster` if the network connects several hosts, otherwise `local`.
+/// Returns the network's scope: `cluster` if it connects several hosts, otherwise `local`.
 pub fn scope(network: &NetworkConfig) -> &'static str {
     if matches!(network.main_plugin().kind(), PluginKind::Overlay | PluginKind::ForeignMultiHost) {
         "cluster"
@@ -33,13 +33,13 @@ pub fn scope(network: &NetworkConfig) -> &'static str {
     }
 }
 
-/// Whether the network is not connected to others.
+/// Whether the network is internal, as with Docker's `--internal`: its containers cannot reach other networks.
 pub fn is_internal(network: &NetworkConfig) -> bool {
     network.driver_conf().is_internal()
 }
 
-/// Whether containers get addresses of a family. If the configuration of an IPAM plugin names no addresses, as with
-/// DHCP, they count as IPv4.
+/// Whether the network's containers get addresses of this IP family. An IPAM plugin whose configuration lists no
+/// addresses, like `dhcp`, is assumed to assign only IPv4 addresses.
 pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
     let mut subnets = network.ip_subnets();
     subnets.extend(network.static_addresses().iter().map(|entry| entry.address));
@@ -49,7 +49,8 @@ pub fn has_family(network: &NetworkConfig, family: Family) -> bool {
     subnets.iter().any(|subnet| Family::of(subnet.addr()) == family)
 }
 
-/// Docker's name of the network's IPAM driver. For plugins that Docker does not have, the name of the plugin.
+/// Returns the network's IPAM driver as Docker would name it: `default` for `host-local` or no IPAM, otherwise the IPAM
+/// plugin's name.
 pub fn ipam_driver(network: &NetworkConfig) -> &str {
     let Some(ipam) = network.ipam() else { return DEFAULT_IPAM };
     match ipam.kind() {

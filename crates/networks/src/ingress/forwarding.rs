@@ -1,8 +1,8 @@
-//! Lets a host without containers forward packets, and leaves Docker's firewall as it would be without cnm.
+//! Enables IP forwarding for an overlay on a host without containers, without weakening Docker's firewall.
 //!
-//! Docker sets the policy of `FORWARD` to drop only if it finds `net.ipv4.ip_forward` off, and it may start at any
-//! time. The kernel reads only the sysctl `forwarding` of each link, so cnm sets those. IPv6 needs the sysctl of the
-//! whole host, so there cnm waits while Docker starts.
+//! Docker sets the policy of the `FORWARD` chain to DROP only if `net.ipv4.ip_forward` is off when Docker starts, which
+//! may be at any time. So cnm leaves that sysctl off, and sets `net.ipv4.conf.LINK.forwarding` for each link, which is
+//! enough for the kernel. IPv6 forwarding needs the host-wide sysctl, so cnm delays it while Docker is starting.
 
 use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
@@ -26,7 +26,7 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
     Ok(())
 }
 
-/// A copy of an overlay's configuration with which `vxlan-overlay` does not set `net.ipv4.ip_forward`.
+/// Returns a copy of an overlay's configuration that makes `vxlan-overlay` leave `net.ipv4.ip_forward` unchanged.
 pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> Result<NetworkConfig, Error> {
     let mut conflist = Conflist::of(network)?;
     conflist.skip_ip_forward();
@@ -40,25 +40,25 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Enable it only once: an administrator may have disabled it for single links since.
+    // Enable forwarding only once, because an administrator may disable it for individual links afterwards.
     let host = &mut Linux::open(None)?;
-    if is_enabled(host, "all")? || (is_enabled(host, "default")? && is_enabled(host, "lo")?) {
+    if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());
     }
 
-    enable(host, "default")?;
+    enable_forwarding(host, "default")?;
     for link in host.select_links(&|link| link.name != "lo")? {
-        enable(host, &link.name)?;
+        enable_forwarding(host, &link.name)?;
     }
-    // `lo` is last, so its value shows that all links are done.
-    enable(host, "lo")
+    // Enable `lo` last: a later call takes its sysctl as proof that forwarding was enabled on all links.
+    enable_forwarding(host, "lo")
 }
 
-fn is_enabled(host: &mut Linux, link: &str) -> Result<bool, Error> {
+fn is_forwarding(host: &mut Linux, link: &str) -> Result<bool, Error> {
     Ok(host.sysctl(Netns::Host, &sysctl_key(link))?.as_deref() == Some("1"))
 }
 
-fn enable(host: &mut Linux, link: &str) -> Result<(), Error> {
+fn enable_forwarding(host: &mut Linux, link: &str) -> Result<(), Error> {
     match host.set_sysctl(Netns::Host, &sysctl_key(link), "1") {
         // Ignore ENOENT: the link was deleted meanwhile, or has no IPv4.
         Err(error) if error.errno == ENOENT => Ok(()),

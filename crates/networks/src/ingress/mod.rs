@@ -1,4 +1,7 @@
-//! Makes a host without a container take part in an overlay with `ingress` or `podNetwork`.
+//! Sets up an overlay with `ingress` or `podNetwork` on a host that has no container in it.
+//!
+//! Normally, the first container's ADD creates a network's links and rules. With these overlays, the host itself must
+//! reach the containers of other hosts. So it joins the overlay by connecting an empty sandbox for a moment.
 
 mod forwarding;
 
@@ -20,7 +23,7 @@ use crate::engines::podman_copies::has_copy;
 use crate::properties::DEFAULT_IFNAME;
 use crate::store;
 
-/// Whether all hosts publish the ports of a network.
+/// Whether a network is an overlay with `ingress`, whose published ports are reachable on every host.
 pub fn has_ingress(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress())
 }
@@ -34,7 +37,7 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
 /// Continues after a failure.
 ///
 /// # Errors
-/// All errors of [`join`].
+/// If any network cannot be joined. The error combines the errors of all such networks.
 pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool) -> Result<(), Error> {
     let mut networks = networks(runtime)?;
     networks.retain(is_selected);
@@ -48,7 +51,8 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 /// The networks that [exist without containers](exists_without_containers), and that this host can join.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
-    // Without a copy, the links of a network would stay when podman removes it.
+    // Join a podman network only after cnm has saved a copy of its configuration. cnm needs the copy to delete the
+    // links when podman removes the network.
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
     networks.retain(|network| exists_without_containers(network) && is_removable(network));
     Ok(networks)
@@ -58,10 +62,11 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// If the network has a container on this host, only `overlay-agent` is informed. Does nothing if the network was
 /// removed since it was read.
 ///
-/// An empty sandbox is connected for a moment. The links and rules stay.
+/// To create the links and rules, an empty sandbox is connected and disconnected again.
 ///
 /// # Errors
-/// If it cannot be connected. Then nothing is left of it. Code 11 if the network must wait for Docker.
+/// If the sandbox cannot be connected; it is then deleted. [`Code::TryAgain`] if the network needs IPv6 forwarding
+/// while Docker is still starting.
 pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     if !network.file.exists() {
@@ -86,7 +91,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // If cnm's own table has its rules, ADD does not check other programs' tables. A repair does.
+        // Run a repair, too, to restore the accept rules in other programs' firewall tables. ADD does not check those
+        // tables if cnm's own table is complete.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })
@@ -94,8 +100,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
 }
 
-/// Calls STATUS of a network with `ingress`. That passes its settings to an agent which has started after the
-/// containers.
+/// Passes the settings of a network with `ingress` to `overlay-agent`, which lacks them if it has started after the
+/// containers. The driver sends the settings as a side effect of STATUS.
 fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     if !has_ingress(network) {
         return;
@@ -104,11 +110,12 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     let mut request = driver.request(network);
     request["cniVersion"] = Version::V1_1_0.as_str().into();
     let runtime = &runtime.for_network(network);
-    // Ignore the result: it says whether another container could start.
+    // Ignore the result of STATUS: it only says whether the network is ready for a new container.
     let _ = runtime.call(Command::Status.as_str(), driver, &request, &ContainerVariables::default());
 }
 
-/// Removes the empty sandbox that a killed [`join`] has left. The caller has the lock of the network.
+/// Removes the temporary sandbox that remains if a process is killed during [`join`]. The caller must hold the
+/// network's lock.
 pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachment = empty_sandbox(network);
     if !Path::new(&attachment.netns).exists() {

@@ -1,4 +1,7 @@
-//! Reads the rules of `ufw route allow` once, to find the allow-lists that 0.3.0 has respected.
+//! Finds the allow-lists among ufw's forwarding rules, for the upgrade from cnm 0.3.0.
+//!
+//! An allow-list is a `ufw route allow` rule that admits only certain clients to containers. cnm 0.3.0 detected such
+//! rules, and did not open published ports to other clients.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -24,12 +27,12 @@ pub(super) struct AllowRule {
 /// A subnet of containers.
 #[derive(Debug)]
 pub(super) struct Subnet {
-    /// The host's interface that leads to it.
+    /// The host's interface that leads to the subnet.
     pub(super) device: String,
     pub(super) addresses: IpNet,
 }
 
-/// Lists the rules of both families.
+/// Reads ufw's rules that allow forwarding, for IPv4 and IPv6.
 pub(super) fn read() -> Result<Vec<AllowRule>, Error> {
     let list = |program, chain| programs::run(&programs::find(program, "iptables")?, &["-w", "-S", chain], "");
     let ipv4 = list("iptables", "ufw-user-forward")?;
@@ -39,7 +42,7 @@ pub(super) fn read() -> Result<Vec<AllowRule>, Error> {
 }
 
 impl AllowRule {
-    /// Parses a line of `iptables -S`. `None` if it accepts no packet of a protocol with ports.
+    /// Parses a line of `iptables -S`. Returns `None` unless the rule accepts TCP, UDP or SCTP packets.
     fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let value = |option: &str| words.windows(2).find(|pair| pair[0] == option).map(|pair| pair[1]);
@@ -59,20 +62,22 @@ impl AllowRule {
         })
     }
 
-    /// Whether it allows only some clients to reach a destination that may be in the subnet. 0.3.0 has kept all other
-    /// clients out.
+    /// Whether the rule is an allow-list for the subnet: it lets only certain outside clients reach a destination that
+    /// may be in the subnet.
     pub(super) fn is_allow_list_for(&self, subnet: &Subnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
-        // A rule for a whole network without a destination lets that network out, for example a VPN.
+        // A rule without a destination counts only if its source is a single address. If the source is a whole subnet,
+        // like a VPN's, the rule is meant to allow that subnet's outbound traffic.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
         self.names_clients() && !is_from_subnet && self.leads_to(subnet) && (names_destination || is_one_client)
     }
 
-    /// The destination of the rule as a subnet, if it could belong to containers whose network cnm does not know: the
-    /// host has no such interface or route now, as for the stopped containers of Nomad, or cnm has created the
-    /// interface.
+    /// Returns the rule's destination if it could be a subnet of containers. This finds networks that cnm does not
+    /// know, like Nomad's network while its containers are stopped.
+    ///
+    /// Returns `None` if the destination is on an existing interface that cnm did not create.
     pub(super) fn possible_subnet(&self, host: &mut dyn Kernel) -> Result<Option<Subnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,
@@ -99,25 +104,26 @@ impl AllowRule {
             && self.has_port_of(port)
     }
 
-    /// Whether it applies to the protocol and the container's port of a published port.
+    /// Whether the rule matches a published port's protocol and container port.
     pub(super) fn has_port_of(&self, port: &Redirection) -> bool {
         let (_, number) = port.target;
         self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
             && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
     }
 
-    /// Whether it allows only some clients.
+    /// Whether the rule is limited to certain clients, by source address or input interface.
     fn names_clients(&self) -> bool {
         self.source.is_some() || self.in_interface.is_some()
     }
 
+    /// Whether the rule's destination and output interface can match packets to the subnet.
     fn leads_to(&self, Subnet { device, addresses }: &Subnet) -> bool {
         self.destination.is_none_or(|destination| addresses.contains(&destination) || destination.contains(addresses))
             && self.out_interface.as_ref().is_none_or(|interface| interface == device)
     }
 }
 
-/// Parses `80` or `6000:6007`.
+/// Parses an iptables port or port range, like `80` or `6000:6007`.
 fn parse_port_range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once(':').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?)
