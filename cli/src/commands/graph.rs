@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_protocol::status::Status;
 use cni::Error;
 use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
 use libcni::container;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
@@ -26,7 +27,8 @@ use crate::graph::{Container, GraphNetwork, cluster, svg, text};
 use crate::ingress_ports::{PublishedPort, ports_of_hosts};
 use crate::output::{Length, Output, Style};
 
-/// `cnm graph [NETWORK…]`. Only root sees the problems that CHECK finds.
+/// Runs `cnm graph [NETWORK…]`, which draws the networks as text or SVG. CHECK needs root, so other users do not see
+/// the problems that it finds.
 ///
 /// # Errors
 /// If a network does not exist, or files cannot be read.
@@ -36,66 +38,22 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     store::results::add_networks(runtime, &mut configurations, &attachments);
     let mut host = if is_root() { Some(Linux::open(None)?) } else { None };
 
-    let mut names = BTreeSet::new();
-    for argument in &arguments.networks {
-        names.insert(store::used_network_name(runtime, argument, &attachments)?);
-    }
-    if names.is_empty() {
-        let custom = configurations.iter().filter(|network| !network.is_built_in()).map(|network| network.name.clone());
-        names.extend(custom);
-        let visible = attachments.iter().filter(|attachment| !attachment.is_loopback());
-        names.extend(visible.map(|attachment| attachment.network.clone()));
-        if let Some(host) = &mut host {
-            names.extend(lifecycle::networks_with_links(host)?);
-        }
-    }
-
-    // Ingress ports come from the agent. The SVG image also shows the other hosts, and whether they are reachable.
-    let needs_agent = is_root() && (arguments.svg || configurations.iter().any(has_ingress));
-    let status = if !needs_agent {
-        Status::default()
-    } else if arguments.svg {
-        agent::examine_hosts().unwrap_or_default()
-    } else {
-        agent::status().unwrap_or_default()
-    };
+    let names = select_networks(runtime, arguments, &configurations, &attachments, host.as_mut())?;
+    let status = query_agent(arguments, &configurations);
     let ports = ports_of_hosts(&status);
-    let shown: Vec<&Attachment> = attachments.iter().filter(|attachment| names.contains(&attachment.network)).collect();
     let locator = Locator::default();
-    let described =
-        parallel::visit(runtime, &shown, |runtime, attachment| describe_container(runtime, &locator, attachment));
-    let mut containers: BTreeMap<&str, Vec<(&Attachment, Container)>> = BTreeMap::new();
-    for (attachment, container) in shown.into_iter().zip(described) {
-        containers.entry(&attachment.network).or_default().push((attachment, container));
-    }
+    let mut containers = describe_containers(runtime, &locator, &attachments, &names);
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = GraphNetwork::default();
-        let mut has_differences = false;
-        for (attachment, container) in containers.remove(name.as_str()).unwrap_or_default() {
-            has_differences |= !container.problems.is_empty() && locator.netns_state(attachment) != NetnsState::Deleted;
-            network.containers.push(container);
-        }
-        match configurations.iter().find(|network| network.name == name) {
-            Some(configuration) => {
-                network.driver = driver(configuration).to_owned();
-                network.subnets = configuration.subnets();
-                if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
-                    network.problems = problems_without_file(host.as_mut(), &name)?;
-                }
-            }
-            None => network.problems = problems_without_file(host.as_mut(), &name)?,
-        }
+        let mut network = describe_network(&name, &configurations, host.as_mut())?;
         network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
-        if has_differences {
-            network.problems.push(format!("restore what is missing or different with `cnm repair {name}`"));
-        }
+        add_containers(&mut network, &locator, containers.remove(name.as_str()).unwrap_or_default());
         network.sort();
         if !arguments.no_trunc {
             network.shorten();
         }
-        networks.push(GraphNetwork { name, ..network });
+        networks.push(network);
     }
 
     let text = if arguments.svg {
@@ -105,6 +63,95 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
         text::draw(&networks, style)
     };
     Ok(Output::new(text, json!(networks)))
+}
+
+/// Returns the names of the networks to draw. If the command line names none, these are the user-defined networks, and
+/// all networks that have containers or host links.
+fn select_networks(
+    runtime: &Runtime,
+    arguments: &GraphArguments,
+    configurations: &[NetworkConfig],
+    attachments: &[Attachment],
+    host: Option<&mut Linux>,
+) -> Result<BTreeSet<String>, Error> {
+    if !arguments.networks.is_empty() {
+        return arguments.networks.iter().map(|name| store::used_network_name(runtime, name, attachments)).collect();
+    }
+
+    let user_defined = configurations.iter().filter(|network| !network.is_built_in());
+    let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
+    let visible_attachments = attachments.iter().filter(|attachment| !attachment.is_loopback());
+    names.extend(visible_attachments.map(|attachment| attachment.network.clone()));
+    if let Some(host) = host {
+        names.extend(lifecycle::networks_with_links(host)?);
+    }
+    Ok(names)
+}
+
+/// Asks `overlay-agent` for the ingress ports and, for an SVG image, whether the other hosts are reachable. Returns an
+/// empty status if the graph needs neither, or if the agent cannot be asked.
+fn query_agent(arguments: &GraphArguments, configurations: &[NetworkConfig]) -> Status {
+    if !is_root() {
+        return Status::default();
+    }
+    if arguments.svg {
+        agent::examine_hosts().unwrap_or_default()
+    } else if configurations.iter().any(has_ingress) {
+        agent::status().unwrap_or_default()
+    } else {
+        Status::default()
+    }
+}
+
+/// Describes the containers of the named networks in parallel, and groups them by network name.
+fn describe_containers<'a>(
+    runtime: &Runtime,
+    locator: &Locator,
+    attachments: &'a [Attachment],
+    network_names: &BTreeSet<String>,
+) -> BTreeMap<&'a str, Vec<(&'a Attachment, Container)>> {
+    let attachments: Vec<&Attachment> =
+        attachments.iter().filter(|attachment| network_names.contains(&attachment.network)).collect();
+    let containers =
+        parallel::visit(runtime, &attachments, |runtime, attachment| describe_container(runtime, locator, attachment));
+
+    let mut by_network: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (attachment, container) in attachments.into_iter().zip(containers) {
+        by_network.entry(&attachment.network).or_default().push((attachment, container));
+    }
+    by_network
+}
+
+/// Describes a network's driver and subnets, and reports a deleted configuration file as a problem.
+fn describe_network(
+    name: &str,
+    configurations: &[NetworkConfig],
+    host: Option<&mut Linux>,
+) -> Result<GraphNetwork, Error> {
+    let mut network = GraphNetwork { name: name.to_owned(), ..GraphNetwork::default() };
+    let Some(configuration) = configurations.iter().find(|configuration| configuration.name == name) else {
+        network.problems = problems_without_file(host, name)?;
+        return Ok(network);
+    };
+
+    network.driver = driver(configuration).to_owned();
+    network.subnets = configuration.subnets();
+    if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
+        network.problems = problems_without_file(host, name)?;
+    }
+    Ok(network)
+}
+
+/// Adds containers to a network's graph, and suggests `cnm repair` if a container that still exists has a problem.
+fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec<(&Attachment, Container)>) {
+    let mut needs_repair = false;
+    for (attachment, container) in containers {
+        needs_repair |= !container.problems.is_empty() && locator.netns_state(attachment) != NetnsState::Deleted;
+        network.containers.push(container);
+    }
+    if needs_repair {
+        network.problems.push(format!("restore what is missing or different with `cnm repair {}`", network.name));
+    }
 }
 
 fn describe_port(port: &PublishedPort) -> String {
