@@ -64,21 +64,11 @@ const CREATION_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// If the network is not valid, or its subnet is used. If an option is missing, the error has the complete command.
 pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
-    let data = request.ipv4.iter().chain(&request.ipv6);
-    let pools: Vec<IpNet> = data.clone().filter_map(|data| data.pool).collect();
+    let subnets: Vec<IpNet> = request.ipv4.iter().chain(&request.ipv6).filter_map(|data| data.pool).collect();
     let NetworkSettings { ref options, internal } = request.settings;
-    if data.clone().any(|data| data.address_space != DRIVER) {
-        let chosen: Vec<IpNet> = pools.into_iter().filter(|pool| !is_in_dockers_pools(pool)).collect();
-        return Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
-            .with_details(format!("use: {}", command(runtime, &chosen, &request.settings))));
-    }
+    check_ipam_driver(runtime, request, &subnets)?;
     check_options(options)?;
-    if let Some([first, second]) = pools.windows(2).find(|two| two[0].addr().is_ipv4() == two[1].addr().is_ipv4()) {
-        return Err(Error::config(format!(
-            "subnets {first} and {second}: an overlay can have only one IPv4 and one IPv6 subnet"
-        ))
-        .with_details("use one larger subnet"));
-    }
+    check_one_subnet_per_family(&subnets)?;
 
     // Lock, so that no network that is created concurrently gets the same subnet.
     let _lock = runtime.lock_configurations()?;
@@ -87,7 +77,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     let mut new = DockerNetwork {
         id: request.id.clone(),
         name: None,
-        subnets: pools,
+        subnets,
         ranges: Vec::new(),
         internal,
         dns: has_dns(runtime),
@@ -97,16 +87,10 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 
     let network = new.to_cni(&runtime.config_dir)?;
     check_bursts(&network)?;
-    let families = Families {
-        v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
-        v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
-    };
-    let subnets = new.to_new_network().subnets;
     // If cnm or podman has an overlay with the same subnets, Docker's network joins it. Docker has not reported the
     // name yet, so `complete` checks later that the names match.
-    let mut docker_subnets = saved::read_all().into_iter().flat_map(|(_, other)| other).flat_map(|other| other.subnets);
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
-        && docker_subnets.all(|subnet| !new.subnets.contains(&subnet))
+        && !is_any_used_by_docker(&new.subnets)
     {
         // Copy the options now, because cnm or podman may remove its network before Docker starts a container.
         let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
@@ -114,18 +98,58 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         check_inherited_options(&new, &joined)?;
         new.options = joined.options;
     } else {
-        complete_subnets(runtime, &network.name, Driver::Overlay, subnets, families, &networks).map_err(|error| {
-            // Replace the usual advice to omit `--subnet`, because Docker's driver requires a subnet.
-            if error.cause == Cause::SubnetInUse {
-                error.error.with_details("choose another --subnet")
-            } else {
-                error.error
-            }
-        })?;
+        check_subnets_are_free(runtime, &network.name, &new, &networks)?;
     }
+
     check_configuration(runtime, &network)?;
     warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
+}
+
+/// Checks that the user has selected cnm's IPAM driver. The error shows the correct `docker network create` command.
+fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, subnets: &[IpNet]) -> Result<(), Error> {
+    if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
+        return Ok(());
+    }
+    let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
+    Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
+        .with_details(format!("use: {}", command(runtime, &chosen_subnets, &request.settings))))
+}
+
+/// Checks that an overlay has at most one IPv4 and one IPv6 subnet. `subnets` must be grouped by IP family.
+fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error> {
+    let same_family = subnets.windows(2).find(|pair| pair[0].addr().is_ipv4() == pair[1].addr().is_ipv4());
+    let Some([first, second]) = same_family else { return Ok(()) };
+    let msg = format!("subnets {first} and {second}: an overlay can have only one IPv4 and one IPv6 subnet");
+    Err(Error::config(msg).with_details("use one larger subnet"))
+}
+
+/// Whether a Docker network that this driver has saved already has one of these subnets.
+fn is_any_used_by_docker(subnets: &[IpNet]) -> bool {
+    let docker_networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
+    docker_networks.flat_map(|network| network.subnets).any(|subnet| subnets.contains(&subnet))
+}
+
+/// Checks that the subnets of a new Docker network are not already in use.
+fn check_subnets_are_free(
+    runtime: &Runtime,
+    name: &str,
+    new: &DockerNetwork,
+    networks: &[NetworkConfig],
+) -> Result<(), Error> {
+    let families = Families {
+        v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
+        v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
+    };
+    let subnets = new.to_new_network().subnets;
+    match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
+        Ok(_) => Ok(()),
+        // Replace the usual advice to omit `--subnet`, because Docker's driver requires a subnet.
+        Err(failure) if failure.cause == Cause::SubnetInUse => {
+            Err(failure.error.with_details("choose another --subnet"))
+        }
+        Err(failure) => Err(failure.error),
+    }
 }
 
 /// Fails if the `joined` overlay restricts outbound traffic by an option that the user has not `stated` to Docker.
