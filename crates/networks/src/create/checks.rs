@@ -1,4 +1,4 @@
-//! What a new network must not have in common with others, and what its user has not chosen.
+//! Checks a new network for invalid settings and for conflicts with other networks, and adds missing subnets.
 
 use cni::{Command, Error, Version};
 use ipnet::IpNet;
@@ -16,11 +16,13 @@ use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, name_option};
 use crate::new_network::{Driver, Families, NewSubnet, dns_plugin, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
-/// The longest name of a new network. Runtimes save results as `NETWORK-ID-INTERFACE`, with an id of 64 bytes and an
-/// interface name of up to 15, and a file name has at most 255.
+/// The maximum length of a new network's name.
+///
+/// Runtimes save results in files named `NETWORK-ID-INTERFACE`. A file name has at most 255 bytes, of which the
+/// container id takes 64 and the interface name up to 15.
 const MAX_NAME_LENGTH: usize = 174;
 
-/// Checks that runtimes can save the results of a network with this name.
+/// Checks that a network's name is short enough for the file names under which runtimes save CNI results.
 pub fn check_name_length(name: &str) -> Result<(), Error> {
     if name.len() <= MAX_NAME_LENGTH {
         return Ok(());
@@ -29,8 +31,8 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
-/// Checks that no other network has the bridge of the new one, unless they are different VLANs, or the bridge exists
-/// without them.
+/// Checks that no existing network uses the new network's bridge. Sharing a bridge is allowed if the new network has a
+/// VLAN or `mode=unmanaged`.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
@@ -44,14 +46,15 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
     }
 }
 
-/// Checks that the bursts of a configuration hold a packet of its MTU. The kernel drops all packets that are larger
-/// than the burst.
+/// Checks that the burst of each bandwidth limit is large enough for one packet of the network's MTU. The kernel drops
+/// every packet that is larger than the burst.
 pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
-    /// The header of an Ethernet frame with a VLAN tag, bytes.
+    /// The size of an Ethernet header with a VLAN tag, in bytes.
     const HEADER: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
     for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
-        // The kernel gets the burst as a time. Rounding takes less than two microseconds of it.
+        // The kernel receives the burst as a duration, which is rounded. So add two microseconds of traffic as a
+        // margin.
         let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
         if rate != 0 && burst < needed {
             let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
@@ -62,8 +65,10 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Checks that the plugins of a new network are installed and accept its configuration. What is missing on the host is
-/// no error: the first container reports it if it is still missing then.
+/// Checks that a new network's plugins are installed and accept its configuration.
+///
+/// Other problems of the host, such as a stopped daemon, are ignored. If they persist, the first container's ADD
+/// reports them.
 pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     match check_plugins(runtime, network) {
@@ -72,7 +77,8 @@ pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result
     }
 }
 
-/// Whether containers can find each other by name: the plugin `dnsname` is installed and has all that it needs.
+/// Whether container DNS is available: the plugin `dnsname` is installed and its STATUS succeeds. If not, the user gets
+/// a note with the reason.
 pub fn has_dns(runtime: &Runtime) -> bool {
     let list = json!({"cniVersion": Version::V1_1_0.as_str(), "name": "dns", "plugins": [dns_plugin()]});
     let status = NetworkConfig::from_saved(list.to_string().as_bytes(), &runtime.config_dir).and_then(|network| {
@@ -87,11 +93,11 @@ pub fn has_dns(runtime: &Runtime) -> bool {
 
 /// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
 ///
-/// `families` is whether the user wants IPv4 and IPv6. If a value is `None`, it depends on the subnets. As in Docker,
-/// subnets of a family that is switched off are not used.
+/// `families` says whether the user has enabled or disabled IPv4 and IPv6. Without such a choice, the given subnets
+/// decide. As in Docker, subnets of a disabled family are dropped.
 ///
 /// # Errors
-/// If a subnet is used, or there is no free one.
+/// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
 pub fn complete_subnets(
     runtime: &Runtime,
     name: &str,
@@ -106,8 +112,8 @@ pub fn complete_subnets(
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
-    // The host gets routes to the containers if their packets pass it. Other networks usually have the subnet of the
-    // host's LAN.
+    // If the host routes the containers' packets, the new subnets must not overlap the host's addresses and routes.
+    // Drivers like macvlan are exempt, because their networks usually share the subnet of the host's LAN.
     if driver.has_ports() {
         used.extend(subnets::of_host()?);
     }
@@ -138,6 +144,7 @@ pub fn complete_subnets(
     Ok(subnets)
 }
 
+/// Chooses an unused IPv4 subnet. An overlay's subnet is derived from its name; other drivers use the address pools.
 fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedSubnet]) -> Result<IpNet, Error> {
     if driver == Driver::Overlay {
         let subnet = derived_overlay_subnet(name);
@@ -169,6 +176,7 @@ fn check_specified(subnet: &IpNet) -> Result<(), Error> {
         .with_details("write a subnet like 10.7.0.0/24, or leave out --subnet to get a free one"))
 }
 
+/// Fails if `subnet` overlaps one of the `used` subnets.
 fn check_free(subnet: &IpNet, used: &[UsedSubnet]) -> Result<(), NetworkError> {
     let Some(other) = find_overlap(used, subnet) else { return Ok(()) };
     let error = Error::config(format!("subnet {subnet} overlaps {}", other.user))

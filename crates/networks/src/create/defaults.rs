@@ -19,23 +19,23 @@ type OptionValues = BTreeMap<String, String>;
 /// What the user has chosen for a new network, besides the options of the driver.
 #[derive(Debug)]
 pub struct Choices {
-    /// Its driver.
+    /// The network's driver.
     pub driver: Driver,
     /// `--internal`.
     pub internal: bool,
     /// `--ipam-driver dhcp`.
     pub dhcp: bool,
-    /// The configuration of another IPAM plugin than `host-local` and `dhcp`.
+    /// The IPAM plugin's configuration, if that plugin is neither `host-local` nor `dhcp`.
     pub other_ipam: Option<Value>,
-    /// What the user has said about IPv4 and IPv6, by a flag or by a subnet.
+    /// Whether the user has enabled or disabled IPv4 and IPv6, either with a flag or by giving a subnet.
     pub families: Families,
 }
 
-/// Whether a network with these choices and options can have an option.
+/// A function that decides whether a default option applies to a network, given the user's choices and all options.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
-/// The options that not every network of a driver can have, by their first names. The other networks do not get the
-/// default.
+/// The default options that a new network gets only if it meets a condition. An option with several names is listed
+/// under its first name.
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
@@ -47,28 +47,31 @@ const CONDITIONS: [(&str, Condition); 7] = [
 ];
 
 impl Choices {
-    /// The value that the options give to a key of the driver's plugin. Invalid options are reported later.
+    /// Returns the value that `options` set for a key of the driver's plugin. Returns null if the key is not set, or an
+    /// option is invalid; a later step reports invalid options.
     fn key(&self, options: &OptionValues, key: &str) -> Value {
         options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
     }
 
-    /// Whether packets get an address of the host. `mode` is the key with the gateway mode of their family.
+    /// Whether the network masquerades one address family. `mode` is `gatewayModeIPv4` or `gatewayModeIPv6`.
     fn masquerades(&self, options: &OptionValues, mode: &str) -> bool {
         !self.internal && !self.dhcp && self.key(options, "ipMasq") != false && self.key(options, mode) != "routed"
     }
 
-    /// Whether an option can still decide if the network has addresses of a family.
+    /// Whether a default option may enable or disable an address family: neither the user nor the choice of the IPAM
+    /// plugin has decided that already.
     fn leaves_open(&self, family: Family) -> bool {
         !self.dhcp && self.other_ipam.is_none() && self.families.get(family).is_none()
     }
 
-    /// Whether the configuration of the IPAM plugin says what the default route is.
+    /// Whether the IPAM configuration has a default route to which the option `metric` can apply. Always true for
+    /// `host-local` and `dhcp`.
     fn has_default_route(&self) -> bool {
         self.other_ipam.clone().is_none_or(|mut ipam| !complete_default_routes(self.driver, &mut ipam).is_empty())
     }
 }
 
-/// The default options that a network has got.
+/// The options from `default-network-opts` that were added to a new network.
 #[derive(Debug)]
 pub struct Defaults {
     driver: Driver,
@@ -76,8 +79,10 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    /// Adds `defaults` to the `options` of the user, except those that have a value under one of their names, and those
-    /// that the network cannot have.
+    /// Adds `defaults` to the user's `options`, and returns the defaults that were added.
+    ///
+    /// A default is skipped if the user has set the same option under any of its names, or if it does not apply to this
+    /// network.
     pub fn add(choices: &Choices, options: &mut OptionValues, mut defaults: OptionValues) -> Self {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
@@ -95,8 +100,11 @@ impl Defaults {
         Self { driver: choices.driver, options: defaults }
     }
 
-    /// Reads the defaults for a new network. An overlay that exists already gets only those that may differ between
-    /// hosts, and `encrypted`, so that an open network is refused.
+    /// Reads a new network's default options from `/etc/cni/cnm.toml`.
+    ///
+    /// An overlay that already exists in the cluster keeps its shared options, so it gets only the defaults that may
+    /// differ between hosts. It also gets `encrypted`, so that a host that requires encryption refuses an unencrypted
+    /// overlay.
     ///
     /// # Errors
     /// If the file is not valid.
@@ -116,7 +124,7 @@ impl Defaults {
         Ok(defaults)
     }
 
-    /// Says in an error which of the options that cause it are from the file.
+    /// Adds a hint to an error if the option that caused it comes from `/etc/cni/cnm.toml`, not from the command line.
     pub fn explain(&self, NetworkError { mut error, cause }: NetworkError) -> Error {
         let Cause::Options(causes) = cause else { return error };
         for (name, value) in &self.options {

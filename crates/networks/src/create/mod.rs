@@ -51,7 +51,7 @@ pub struct CreateOptions {
 /// Creates a network. Adds default options, free subnets, and the settings that an overlay has on other hosts.
 ///
 /// # Errors
-/// If the name or a subnet is used, or the network is not valid. Then nothing has changed.
+/// If the name or a subnet is already in use, or a setting is invalid. Nothing is created in that case.
 pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> Result<NetworkConfig, Error> {
     if let Some(interface) = &flags.interface_name {
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
@@ -77,7 +77,7 @@ fn create_with_defaults(
         return Err(error.with_details("use `-d overlay` for a network across hosts").into());
     }
 
-    // Another `create` must not choose the same name or subnet.
+    // Hold the lock until the file is written, so that a concurrent `create` cannot choose the same name or subnet.
     let _lock = runtime.lock_configurations()?;
     let mut networks = store::networks(runtime)?;
     if name == default_bridge::NAME && !new.subnets.is_empty() && !flags.ignore && driver == Driver::Bridge {
@@ -165,7 +165,10 @@ fn build_conflist(
     Ok(conflist)
 }
 
-/// Fails if a plugin refuses the configuration. Warns of what the host lacks: it can be installed or started later.
+/// Asks the plugins whether the new network works on this host.
+///
+/// An invalid configuration is an error. A missing binary or daemon only causes a warning, because the user can install
+/// or start it later.
 fn check_host(
     runtime: &Runtime,
     flags: &CreateOptions,
@@ -204,7 +207,8 @@ fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
     })
 }
 
-/// The flags without the addresses in subnets of a family that is switched off.
+/// Returns a copy of `flags` without the gateways, IP ranges and auxiliary addresses that lie in a subnet of a disabled
+/// address family.
 fn without_unused_addresses(flags: &CreateOptions, subnets: &[NewSubnet], families: Families) -> CreateOptions {
     let is_used =
         |address: &IpAddr| !families.excludes(*address) || subnets.iter().all(|new| !new.subnet.contains(address));

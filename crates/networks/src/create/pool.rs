@@ -10,16 +10,17 @@ use sha2::{Digest, Sha256};
 
 use crate::store::subnets::{UsedSubnet, find_overlap};
 
-/// The default pools. Kubernetes, Docker, podman and nerdctl use other subnets by default.
+/// The default address pools, each with the prefix length of the subnets that it provides. They avoid the default
+/// subnets of Kubernetes, Docker, podman and nerdctl.
 const DEFAULT_POOLS: [(IpNet, u8); 3] = [
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 80, 0, 0), 14)), 24),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(172, 24, 0, 0), 14)), 24),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 128, 0), 17)), 24),
 ];
-/// The subnets of overlays are derived from their names, within this one.
+/// The start of 10.128.0.0/9, the range from which an overlay gets its subnet if the user has chosen none.
 const OVERLAYS: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const OVERLAYS_PREFIX: u8 = 9;
-/// The size of an overlay: 256 hosts with 61 containers each.
+/// The prefix length of an overlay's default subnet. It has room for 256 hosts with 61 containers each.
 const OVERLAY_PREFIX: u8 = 18;
 
 /// A subnet that is divided into the subnets of new networks, like an entry of Docker's `default-address-pools`.
@@ -27,7 +28,7 @@ const OVERLAY_PREFIX: u8 = 18;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Pool {
     base: IpNet,
-    /// The prefix length of the parts.
+    /// The prefix length of each subnet that a network gets from this pool.
     size: u8,
 }
 
@@ -42,12 +43,12 @@ impl Default for Pools {
 }
 
 impl Pools {
-    /// The first unused subnet of a family; `None` if there is none.
+    /// Returns the first subnet of this family in the pools that overlaps no `used` subnet.
     pub(crate) fn next_free(&self, family: Family, used: &[UsedSubnet]) -> Option<IpNet> {
         self.0.iter().filter(|pool| Family::of(pool.base.addr()) == family).find_map(|pool| pool.next_free(used))
     }
 
-    /// The pools, for messages.
+    /// Returns the pools' base subnets as a comma-separated list, for error messages.
     pub(crate) fn names(&self) -> String {
         let names: Vec<String> = self.0.iter().map(|pool| pool.base.to_string()).collect();
         names.join(", ")
@@ -55,7 +56,7 @@ impl Pools {
 }
 
 impl Pool {
-    /// Checks that the parts are smaller than the pool, and have addresses for containers.
+    /// Checks that subnets with the prefix length `size` fit into the pool, and have at least four addresses.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let Self { base, size } = self;
         if *size < base.prefix_len() || *size > base.max_prefix_len() - 2 {
@@ -69,7 +70,7 @@ impl Pool {
         let mut candidate = IpNet::new_assert(self.base.network(), self.size);
         while self.base.contains(&candidate) {
             let Some(other) = find_overlap(used, &candidate) else { return Some(candidate) };
-            // If the other one is larger, all candidates in it are used.
+            // If the used subnet contains the candidate, skip the whole used subnet in one step.
             let end = if other.subnet.contains(&candidate) { other.subnet } else { candidate };
             candidate = IpNet::new_assert(address_after(end)?, self.size);
         }
@@ -77,7 +78,7 @@ impl Pool {
     }
 }
 
-/// The address after the last one of a subnet. `None` if the subnet ends with the last address of its family.
+/// Returns the first address after a subnet, or `None` if the subnet is at the end of the address space.
 fn address_after(subnet: IpNet) -> Option<IpAddr> {
     match subnet.broadcast() {
         IpAddr::V4(last) => last.to_bits().checked_add(1).map(|next| Ipv4Addr::from_bits(next).into()),
@@ -85,8 +86,8 @@ fn address_after(subnet: IpNet) -> Option<IpAddr> {
     }
 }
 
-/// The subnet of an overlay for which the user has chosen none. It follows from the network's name, so that it is the
-/// same on each host.
+/// Returns an overlay's default IPv4 subnet. It is derived from a hash of the network's name, so that every host
+/// chooses the same subnet.
 pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
     let digest = Sha256::digest(network);
     let number = u32::from_be_bytes([digest[4], digest[5], digest[6], digest[7]]);
@@ -95,8 +96,8 @@ pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
     Ipv4Net::new_assert(Ipv4Addr::from_bits(address), OVERLAY_PREFIX).into()
 }
 
-/// A unique local IPv6 subnet (RFC 4193). It follows from the network's name, so that it is the same on each host of an
-/// overlay.
+/// Returns a unique local IPv6 subnet (RFC 4193). It is derived from a hash of the network's name, so that every host
+/// of an overlay chooses the same subnet.
 pub(crate) fn derived_ula(network: &str) -> IpNet {
     let digest = Sha256::digest(network);
     let mut address = [0; 16];

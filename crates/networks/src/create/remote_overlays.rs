@@ -1,4 +1,7 @@
-//! The overlays that only other hosts have. They are listed here, too, and get a file with their first container.
+//! Remote overlays: overlays that other hosts of the cluster have created, but this host has not.
+//!
+//! This host lists them with its own networks, and writes an overlay's configuration file when the first local
+//! container is connected to that overlay.
 
 use agent_protocol::{Creator, OverlayDefinition};
 use cni::Error;
@@ -12,7 +15,8 @@ use crate::create::{CreateOptions, create};
 use crate::new_network::{Families, NewNetwork};
 use crate::store;
 
-/// The overlays of other hosts that are not among the `local` networks. None without root, or without the agent.
+/// Returns the cluster's overlays that are not among the `local` networks. The list is empty if the caller is not root,
+/// or `overlay-agent` is not running.
 pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let shared = definitions::list();
     let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
@@ -23,7 +27,7 @@ pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     missing.filter_map(describe).collect()
 }
 
-/// The overlay of other hosts with this name or id, if this host has no such network.
+/// Finds an overlay that exists only on other hosts, by name or id. Returns `None` if a local network matches.
 pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
     let local = store::read_networks(runtime).ok()?.networks;
     if find_network(&local, argument).is_some() {
@@ -32,29 +36,30 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
     find_network(&list(runtime, &local), argument).cloned()
 }
 
-/// The `local` networks that are no overlays, but have the name of one of other hosts.
+/// Returns the `local` networks that hide an overlay of the cluster: they have the overlay's name, but another driver.
 pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
     let shared = definitions::list();
     let others = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
     others.filter(move |network| shared.iter().any(|overlay| overlay.name == network.name))
 }
 
-/// What is wrong with a network of [`hiding`].
+/// Returns the error for a local network that has the same name as an overlay of the cluster, but another driver.
 pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
     Error::config("other hosts have an overlay of this name, and containers of this host are not connected to it")
         .with_details(format!("to use the overlay, remove the network {name} here; otherwise give it another name"))
 }
 
-/// Whether a network is one of [`list`].
+/// Whether a network is an overlay that exists only on other hosts, and so has no configuration file here.
 pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
     network.is_built_in() && network.main_plugin().kind() == PluginKind::Overlay
 }
 
-/// The description of an overlay of other hosts, for `cnm network create`.
+/// Returns the settings with which `cnm network create` can create another host's overlay on this host.
 ///
 /// # Errors
-/// If it needs another command. The error names it: a network of `cnm` would take the name from the engine.
+/// If the overlay is unknown, or `cnm` has not created it. For an overlay of Docker or podman, the error shows the
+/// engine's command: if `cnm` created the network, the engine could not use that name on this host.
 pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
     let missing = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else { return Err(missing.with_details("try again")) };
@@ -83,13 +88,13 @@ pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
 /// Creates a network on this host if only other hosts have it.
 ///
 /// # Errors
-/// If it belongs to an engine, or cannot be created here.
+/// If the overlay belongs to Docker or podman, or cannot be created on this host.
 pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), Error> {
     let Some(network) = find(runtime, argument) else { return Ok(()) };
     let new = describe(&network.name)?;
     let flags = CreateOptions {
         families: Families { v4: Some(new.has_family(Family::V4)), v6: Some(new.has_family(Family::V6)) },
-        // Another container may be connected at the same time.
+        // A concurrent `cnm connect` may create the same network first, which is not an error.
         ignore: true,
         ..CreateOptions::default()
     };

@@ -13,7 +13,7 @@ use crate::new_network::{Driver, parse_driver};
 use crate::store::podman::DRIVERS;
 use crate::text::misspelling::most_similar;
 
-/// The file with the settings.
+/// The file with the address pools and default options for new networks.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
 /// The example of valid settings that errors show.
 const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
@@ -23,14 +23,14 @@ const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/1
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CreateSettings {
-    /// Where new networks get their subnets from.
+    /// The address pools from which new networks get their subnets.
     default_address_pools: Option<Vec<Pool>>,
-    /// The options of new networks, by the name of the driver.
+    /// The default options of new networks, keyed by the driver's name.
     default_network_opts: BTreeMap<String, BTreeMap<String, Value>>,
 }
 
 impl CreateSettings {
-    /// Reads the file. There are no settings if it does not exist, or if only root may read it.
+    /// Reads `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or the user may not read it.
     ///
     /// # Errors
     /// If the file cannot be read or is invalid.
@@ -53,7 +53,7 @@ impl CreateSettings {
         Ok(settings)
     }
 
-    /// The pools in the file, or the default ones.
+    /// Returns the configured address pools, or the built-in pools if the file lacks `default-address-pools`.
     pub(crate) fn pools(self) -> Pools {
         self.default_address_pools.map(Pools).unwrap_or_default()
     }
@@ -61,7 +61,8 @@ impl CreateSettings {
     /// The options of `default-network-opts` for a driver.
     ///
     /// # Errors
-    /// If the file has options for a driver that does not exist. Networks would lack them without notice.
+    /// If the file has options for an unknown driver. Otherwise a typo in a driver's name would silently disable its
+    /// options.
     pub fn network_options(&self, driver: &str) -> Result<BTreeMap<String, String>, Error> {
         self.default_network_opts.keys().try_for_each(|name| check_driver(name))?;
         let options = self.default_network_opts.get(driver).into_iter().flatten();
@@ -69,7 +70,7 @@ impl CreateSettings {
     }
 }
 
-/// Checks a name in `default-network-opts`.
+/// Checks that a key of `default-network-opts` names a network driver. The error suggests the right name.
 fn check_driver(name: &str) -> Result<(), Error> {
     let Err(expected) = parse_driver(name) else { return Ok(()) };
     let advice = match DRIVERS.iter().find(|(of_podman, _)| *of_podman == name) {
@@ -80,8 +81,10 @@ fn check_driver(name: &str) -> Result<(), Error> {
     Err(Error::config(format!("{FILE}: default-network-opts: there is no driver {name}")).with_details(advice))
 }
 
-/// The options in a value of the file. In TOML, a name with dots and without quotes is a table in a table. Docker has
-/// only texts; numbers and booleans are accepted, too.
+/// Converts a TOML value to pairs of option name and value.
+///
+/// TOML parses an unquoted name like `com.docker.network.driver.mtu` as nested tables, so their keys are joined with
+/// dots again. Numbers and booleans are converted to strings.
 fn flatten(name: &str, value: &Value) -> Vec<(String, String)> {
     match value {
         Value::Object(table) => {

@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use super::driver::Driver;
 use super::options::{DefaultValue, OPTIONS, Scope, bits, find_option, flag};
 
-/// Whether hosts may have different values of an option of overlays.
+/// Whether each host of an overlay may choose its own value for this option.
 pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
     find_option(Driver::Overlay, option)
         .is_none_or(|option| matches!(option.scope, Scope::Host | Scope::FieldWithHostDefault))
 }
 
-/// The options that apply to the whole network and have no field in its definition, unless they have their default
-/// values. Each has one name and one spelling.
+/// Returns the options that all hosts of an overlay must share, with normalised names and values, so that hosts can
+/// compare them.
+///
+/// Omits options that have their default value, and options like `vni` that have their own field in the overlay's
+/// definition.
 pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut normalized = BTreeMap::new();
     for option in OPTIONS {
@@ -25,7 +28,7 @@ pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, S
     normalized
 }
 
-/// Returns the spelling of a value that hosts exchange. `None` if the value is the default, or is invalid.
+/// Normalises an option's value, for example `10M` to `10000000`. Returns `None` for a default or invalid value.
 fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String> {
     match default {
         DefaultValue::On | DefaultValue::Off => {

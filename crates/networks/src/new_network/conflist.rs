@@ -22,7 +22,7 @@ const BANDWIDTH: &str = "bandwidth";
 const DNS_DOMAIN: &str = "dns.podman";
 
 impl NewNetwork {
-    /// The CNI configuration of the network.
+    /// Builds the network's CNI configuration.
     ///
     /// # Errors
     /// If the name, an address or an option is invalid, or the driver does not support it.
@@ -30,8 +30,8 @@ impl NewNetwork {
         self.conflist_with_ipam(None)
     }
 
-    /// The CNI configuration of the network, whose addresses another IPAM plugin gives. `ipam` is the configuration of
-    /// that plugin.
+    /// Builds the network's CNI configuration. `ipam` is the IPAM plugin's configuration, if that plugin is neither
+    /// `host-local` nor `dhcp`.
     ///
     /// # Errors
     /// As [`NewNetwork::conflist`].
@@ -68,7 +68,8 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // A network that always has a default route is not internal without the key.
+            // Without the key `internal`, `dnsname` guesses its value from the default route. So set the key whenever
+            // the network may lack a default route.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -85,13 +86,14 @@ impl NewNetwork {
             "cniVersion": VERSION.as_str(),
             "cniVersions": versions,
             "name": self.name,
-            // Where podman 4 has labels and options, so it shows them, too.
+            // podman 4 reads labels and options from these keys, so it can show them, too.
             "args": {"podman_labels": self.labels, "podman_options": self.options},
             "plugins": plugins,
         })))
     }
 
-    /// Checks that other machines can reach the containers, and the containers each other.
+    /// Checks that the option `ingress` is not combined with `--internal` or `icc=false`. Both would block the packets
+    /// to ingress ports.
     fn check_ingress(&self, options: &options::Options) -> Result<(), NetworkError> {
         let (what, advice) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
@@ -104,7 +106,8 @@ impl NewNetwork {
         Err(NetworkError::of_options(&["ingress", "icc"], error))
     }
 
-    /// Checks that only an internal network has the gateway mode `isolated`. The advice of the plugin names a key.
+    /// Checks that only an internal network has the gateway mode `isolated`. The plugin checks this, too, but its error
+    /// suggests a JSON key instead of the flag `--internal`.
     fn check_gateway_modes(&self, options: &options::Options) -> Result<(), NetworkError> {
         for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
@@ -130,6 +133,7 @@ impl NewNetwork {
         Err(Error::config(format!("--ipam-driver dhcp: {why}")).with_details(advice))
     }
 
+    /// Builds the configuration of the driver's plugin, including its `ipam` object.
     fn driver_plugin(&self, options: &options::Options, ipam: Option<Value>) -> Result<Value, NetworkError> {
         let mut plugin = Map::new();
         let mut set = |key: &str, value: Value| drop(plugin.insert(key.to_owned(), value));
@@ -145,8 +149,9 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Docker's default: other networks and machines reach only published ports. `ingressPolicy` of the plugin
-            // `firewall` would also drop packets from other networks to published ports.
+            // The gateway mode `nat` gives Docker's default: other networks and machines reach only published ports.
+            // The `firewall` plugin's `ingressPolicy` is no substitute, because it also keeps other networks from
+            // reaching published ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));
@@ -154,7 +159,8 @@ impl NewNetwork {
             }
         }
 
-        // An internal network with a parent interface has no default route, as in podman. Nothing else can isolate it.
+        // A network with a parent interface cannot be isolated from the parent's LAN. There, `--internal` only omits
+        // the default route, as in podman.
         let can_be_internal = matches!(self.driver, Driver::Bridge | Driver::Overlay | Driver::Macvlan);
         if self.internal && can_be_internal && !options.keys.contains_key("master") {
             set("internal", json!(true));
@@ -172,7 +178,7 @@ impl NewNetwork {
             if !self.internal && options.default_route {
                 ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
                 if self.driver.has_bridge() {
-                    // The IPAM plugin may give no routes.
+                    // Let the driver add the default route, because the IPAM plugin may return no routes.
                     set("isDefaultGateway", json!(true));
                 }
             }
@@ -188,20 +194,22 @@ impl NewNetwork {
     }
 }
 
-/// The plugin by which containers find each other by name.
+/// Returns the configuration of the plugin `dnsname`, which provides container DNS.
 pub(crate) fn dns_plugin() -> Value {
     json!({"type": "dnsname", "domainName": DNS_DOMAIN, "capabilities": {"aliases": true}})
 }
 
-/// The name of the bridge of a network: `br-` and the short id, as in Docker. With a VLAN, it is shorter, because the
-/// gateway's interface has the number of the VLAN behind it: `br-4b5e57f.4094`.
+/// Returns a network's default bridge name: `br-` and the short network id, as in Docker.
+///
+/// With a VLAN, the id is cut to 7 digits, so that the gateway's interface name, like `br-4b5e57f.4094`, fits the
+/// kernel's limit of 15 characters.
 fn bridge_name(network: &str, options: &options::Options) -> String {
     let digits = if options.keys.contains_key("vlan") { 7 } else { 12 };
     format!("br-{}", &network_id(network)[..digits])
 }
 
-/// The VXLAN network identifier of an overlay. It follows from the name, so that the same command on each host creates
-/// the same network.
+/// Returns an overlay's default VNI. It is derived from a hash of the network's name, so that the same command creates
+/// the same network on every host.
 pub(crate) fn derived_vni(network: &str) -> u32 {
     let digest = Sha256::digest(network);
     let number = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);

@@ -1,4 +1,4 @@
-//! A new network in the terms of Docker.
+//! The types that describe a new network as `docker network create` does: driver, subnets, options and labels.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,11 +11,12 @@ use super::driver::Driver;
 /// A subnet of a new network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewSubnet {
-    /// Its first address and prefix length.
+    /// The subnet's network address and prefix length.
     pub subnet: IpNet,
-    /// `None`: the first address of the subnet; on overlays, the first address of each host subnet.
+    /// The gateway's address. The default is the subnet's first address, or in an overlay the first address of each
+    /// host subnet.
     pub gateway: Option<IpAddr>,
-    /// First and last address for containers. `None`: all addresses of the subnet.
+    /// The first and last address that containers may get. `None` allows the whole subnet.
     pub range: Option<(IpAddr, IpAddr)>,
 }
 
@@ -25,18 +26,18 @@ impl From<IpNet> for NewSubnet {
     }
 }
 
-/// The description of a new network, with the terms of Docker.
+/// The settings of a new network, which correspond to the flags of `docker network create`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewNetwork {
     /// The name of the network.
     pub name: String,
-    /// Its driver.
+    /// The network's driver.
     pub driver: Driver,
     /// Each container gets an address from each subnet. Without subnets, containers get no addresses.
     pub subnets: Vec<NewSubnet>,
     /// Containers get their addresses from a DHCP server of the LAN. Then there are no subnets.
     pub dhcp: bool,
-    /// No connection to other networks.
+    /// `--internal`: whether the network is cut off from all other networks.
     pub internal: bool,
     /// Whether the network has container DNS.
     pub dns: bool,
@@ -44,7 +45,7 @@ pub struct NewNetwork {
     pub dns_servers: Vec<IpAddr>,
     /// The driver's options (`-o KEY=VALUE`), with the names of Docker, podman or the plugin.
     pub options: BTreeMap<String, String>,
-    /// Labels for filters.
+    /// `--label`: metadata by which users can filter networks.
     pub labels: BTreeMap<String, String>,
 }
 
@@ -58,7 +59,7 @@ pub struct Families {
 }
 
 impl Families {
-    /// Returns `Some(true)` for each family that has a subnet, and leaves the other family open.
+    /// Returns `Some(true)` for each family that has a subnet, and `None` for a family without one.
     pub fn of_subnets(subnets: &[NewSubnet]) -> Self {
         let mut families = Self::default();
         for new in subnets {
@@ -70,13 +71,13 @@ impl Families {
         families
     }
 
-    /// Fills the open choices from `fallback`.
+    /// Takes the value from `fallback` for each family that is `None`.
     #[must_use]
     pub fn or(self, fallback: Self) -> Self {
         Self { v4: self.v4.or(fallback.v4), v6: self.v6.or(fallback.v6) }
     }
 
-    /// The choice for one family.
+    /// Whether the user has enabled or disabled a family. `None` if the user has done neither.
     pub(crate) const fn get(self, family: Family) -> Option<bool> {
         if family.is_v6() { self.v6 } else { self.v4 }
     }

@@ -14,7 +14,8 @@ use crate::text::readable::Readable;
 
 /// The key in `args` with a container's `--gw-priority`.
 const GATEWAY_PRIORITY: &str = "gateway_priority";
-/// The key in `args` with the sysctls of a container's `--driver-opt`. `tuning` has them mixed with the network's.
+/// The key in `args` that records the sysctls of one container's `--driver-opt`. They cannot be read back from the
+/// plugin `tuning`, where they are merged with the network's sysctls.
 const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 
 /// An editable list of plugins. Only the module `new_network` knows its keys.
@@ -52,7 +53,7 @@ impl Conflist {
     /// Returns a copy of an existing network's list.
     pub(crate) fn of(network: &NetworkConfig) -> Result<Self, Error> {
         let mut document = Json::parse(&network.bytes)?;
-        // The file may have the key in another letter case.
+        // Normalise the key `plugins`, which the file may spell in another case, like `Plugins`.
         document.set("plugins", Json::Array(network.plugins.iter().map(|plugin| plugin.conf.clone()).collect()));
         Ok(Self { json: json!(document), main_index: network.main_plugin_index() })
     }
@@ -117,8 +118,8 @@ impl Conflist {
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Removes `portmap`, unless it publishes ports on all hosts. Then it becomes the last plugin, so that a container
-    /// whose port is refused still gets its DNS names.
+    /// Removes `portmap` from the list, unless it publishes ingress ports. In that case `portmap` moves to the end, so
+    /// that a container still gets its DNS names if its port is refused.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

@@ -1,10 +1,12 @@
-//! Network drivers, and which names are network drivers and IPAM drivers. CNI has no way to ask a plugin what it is
-//! for, so the known ones are listed.
+//! Parses the values of `--driver` and `--ipam-driver`.
+//!
+//! CNI cannot ask a plugin whether it is a driver, a chained plugin or an IPAM plugin. So this module lists the known
+//! plugins by their roles.
 
 use libcni::runtime::Runtime;
 
 const IPAM_PLUGINS: [&str; 5] = ["host-local", "host-local-ipam", "static", "dhcp", "whereabouts"];
-/// Plugins that create no interface for the container, and the other binaries of cnm in their directory.
+/// Binaries in the plugin directory that cannot be a driver, because they create no interface for a container.
 const WITHOUT_INTERFACE: [&str; 12] = [
     "bandwidth",
     "dnsname",
@@ -19,9 +21,10 @@ const WITHOUT_INTERFACE: [&str; 12] = [
     "cnm-resolver",
     "overlay-agent",
 ];
-/// Plugins that connect containers without the host, so that it cannot publish their ports. So do macvlan and ipvlan.
+/// Drivers whose packets bypass the host's IP stack, so the host cannot publish their containers' ports. The same is
+/// true for macvlan and ipvlan, which have their own [`Driver`] variants.
 const WITHOUT_HOST: [&str; 9] = ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// The other plugins of cnm for the first place in a network.
+/// cnm's driver plugins that are not in [`WITHOUT_HOST`]. They are listed so that `--ipam-driver` can refuse them.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.
@@ -29,7 +32,7 @@ const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay"
 pub enum Driver {
     /// A bridge that the network creates.
     Bridge,
-    /// A bridge of the host that exists already, with a LAN behind it. It is the driver `bridge` with podman's option
+    /// An existing host bridge that is connected to a LAN. Users select it with the driver `bridge` and podman's option
     /// `mode=unmanaged`.
     UnmanagedBridge,
     /// Each container has its own MAC address on the host's LAN.
@@ -43,7 +46,7 @@ pub enum Driver {
 }
 
 impl Driver {
-    /// Docker's drivers.
+    /// The drivers that Docker also has, under the same names.
     pub const ALL: [Self; 4] = [Self::Bridge, Self::Macvlan, Self::Ipvlan, Self::Overlay];
 
     /// Returns Docker's name for the driver, or the plugin's name if Docker has no such driver.
@@ -70,7 +73,7 @@ impl Driver {
         matches!(self, Self::Bridge | Self::Overlay)
     }
 
-    /// Whether packets to the containers pass the host, so that it can publish their ports.
+    /// Whether the host routes the containers' packets, and can therefore publish their ports.
     pub(crate) fn has_ports(self) -> bool {
         match self {
             Self::Bridge | Self::Overlay => true,
@@ -127,13 +130,14 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
         }
         _ if IPAM_PLUGINS.contains(&text) => Err(format!("it only assigns addresses; use --ipam-driver {text}")),
         _ if WITHOUT_INTERFACE.contains(&text) => Err(format!("{expected} that connects containers, like ptp")),
-        // The name lives as long as the process, which has only a few.
+        // Leak the name, so that `Driver` can be `Copy`. A process parses only a few driver names.
         _ if Runtime::from_environment().has_plugin(text) => Ok(Driver::Plugin(text.to_owned().leak())),
         _ => Err(format!("{expected} that is installed")),
     }
 }
 
-/// Parses the name of an IPAM driver: an installed plugin. `host-local` is podman's name of the default one.
+/// Parses the value of `--ipam-driver`: `default` (which podman calls `host-local`), `none`, `dhcp`, or the name of an
+/// installed IPAM plugin.
 pub fn parse_ipam_driver(text: &str) -> Result<String, String> {
     let is_other_plugin = [&WITHOUT_INTERFACE[..], &WITHOUT_HOST, &OTHER_DRIVERS].concat().contains(&text);
     match text {

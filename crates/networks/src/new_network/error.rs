@@ -1,4 +1,4 @@
-//! The error of a new network, with a cause by which each caller can add its own advice.
+//! The error type for creating a network. It records the cause, so that each caller can add suitable advice.
 
 use cni::Error;
 
@@ -7,14 +7,14 @@ use cni::Error;
 pub struct NetworkError {
     /// The message for the user.
     pub error: Error,
-    /// What has caused it.
+    /// Which of the user's inputs has caused the error.
     pub cause: Cause,
 }
 
 /// The cause of a [`NetworkError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// These options of the driver, each by one of its names.
+    /// The driver options with these names are invalid, or conflict with another setting.
     Options(Vec<String>),
     /// A subnet that the user has chosen is in use.
     SubnetInUse,
@@ -23,7 +23,7 @@ pub enum Cause {
 }
 
 impl NetworkError {
-    /// An error that these options of the driver cause.
+    /// Returns an error whose cause is the driver options with these `names`.
     pub(crate) fn of_options(names: &[&str], error: Error) -> Self {
         Self { error, cause: Cause::Options(names.iter().map(|name| (*name).to_owned()).collect()) }
     }

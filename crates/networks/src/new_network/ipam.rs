@@ -26,7 +26,8 @@ impl NewNetwork {
         self.subnets.iter().any(|subnet| Family::of(subnet.subnet.addr()) == family)
     }
 
-    /// The configuration of `host-local`.
+    /// Builds the configuration of the IPAM plugin `host-local`: an address range for each subnet, and the default
+    /// routes.
     pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
@@ -52,6 +53,7 @@ impl NewNetwork {
         Ok(ipam)
     }
 
+    /// Validates a subnet with its gateway and IP range, and converts it to a range object of `host-local`.
     fn range(&self, new: &NewSubnet, host_prefix: Option<u8>) -> Result<Value, Error> {
         let NewSubnet { subnet, gateway, range } = new;
         if subnet.trunc() != *subnet {
@@ -73,7 +75,8 @@ impl NewNetwork {
                 return Err(outside("gateway", gateway));
             }
         }
-        // host-local has the same default. podman and nerdctl show the gateway only if the file has it.
+        // Write the gateway even if it is host-local's default, because podman and nerdctl only show a gateway that is
+        // in the file.
         let gateway = gateway.or_else(|| first_address(*subnet));
         if self.driver != Driver::Overlay
             && let Some(gateway) = gateway
@@ -93,8 +96,8 @@ impl NewNetwork {
             if first > last {
                 return Err(Error::config(format!("IP range {first}-{last}: the first address is after the last")));
             }
-            // host-local knows that containers cannot have the first and the last address of a subnet. It would assign
-            // them if they were in the configuration.
+            // Omit a bound that is the subnet's network or broadcast address. host-local skips these two addresses by
+            // default, but would assign them if the range named them.
             if *first != subnet.network() {
                 conf["rangeStart"] = json!(first);
             }
@@ -106,8 +109,8 @@ impl NewNetwork {
     }
 }
 
-/// The configuration of the IPAM plugin `dhcp`. The server learns the container's name, which podman, Kubernetes and
-/// nerdctl pass.
+/// Builds the configuration of the IPAM plugin `dhcp`. The plugin sends the container's name as the DHCP host name;
+/// podman, Kubernetes and nerdctl pass that name in `CNI_ARGS`.
 pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError> {
     if !options.default_route {
         let error =
@@ -129,13 +132,15 @@ fn static_addresses(ipam: &Value) -> Vec<StaticAddress> {
     IpamConf::new(Node::root(&ipam)).static_addresses()
 }
 
-/// Adds the default routes that follow from the addresses of `static` to the configuration of an IPAM plugin. Returns
-/// all its default routes. Other plugins have keys that we do not know, but most of them have `routes`.
+/// Returns the default routes in an IPAM configuration's list `routes`.
+///
+/// For the plugin `static`, first adds the missing default route of each family that has a gateway. Other plugins get
+/// no new routes, because cnm does not know their address families.
 pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&mut Value> {
     for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
         let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
-        // If packets pass the host, it is the gateway.
+        // If the host routes the containers' packets, the host is their gateway even without a configured `gateway`.
         if !is_listed && (gateway.is_some() || driver.has_ports()) {
             push(&mut ipam["routes"], json!({"dst": destination}));
         }
@@ -144,7 +149,8 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
 }
 
-/// Adds default routes and their `metric` to the configuration of another IPAM plugin than `host-local` and `dhcp`.
+/// Completes the default routes of an IPAM plugin other than `host-local` and `dhcp`, and sets their `metric`. Fails if
+/// there is a metric but no default route.
 pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
     let routes = complete_default_routes(driver, ipam);
     let Some(metric) = metric else { return Ok(()) };
@@ -157,10 +163,11 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
 }
 
 impl NewNetwork {
-    /// Keeps containers from getting some addresses (`--aux-address`). `conflist` is the network's configuration.
+    /// Reserves the addresses of `--aux-address` in the network's `conflist`, so that no container gets them.
     ///
     /// # Errors
-    /// If an address is in no subnet, or a host would have it as the gateway of the containers.
+    /// If an address is outside the network's subnets or is a host's gateway address, or if two addresses have the same
+    /// name.
     pub(crate) fn exclude_addresses(
         &self,
         conflist: &mut Conflist,
@@ -194,14 +201,15 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// The prefix length of the hosts' parts of an overlay, if the option `hostPrefix` is for this subnet. With IPv4
-    /// and IPv6, it is for the subnet that can be divided so.
+    /// Returns the value of the overlay option `hostPrefix` if it applies to this subnet. It applies if the subnet has
+    /// no IP range, and can be divided into host subnets of that prefix length.
     fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         option.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
 
-    /// The gateway of the host that assigns an address of an overlay. `host_prefix` is the option of this name.
+    /// Returns the gateway of the overlay's host subnet that contains `address`. With `--ip-range`, returns the range's
+    /// gateway instead. `host_prefix` is the value of the option `hostPrefix`.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
@@ -237,7 +245,8 @@ impl Conflist {
 
         for (key, value) in options {
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
-            // Another plugin has the options already. Setting `routes` again would delete its default routes.
+            // For `IpamDriver::Plugin`, `plugin_conf` has already copied the options. Copying `routes` again would
+            // overwrite the default routes that were added since.
             if !matches!(driver, IpamDriver::Plugin(_)) {
                 self.main_plugin_mut()["ipam"][key] = options::json_or_text(value);
             }

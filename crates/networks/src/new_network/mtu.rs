@@ -1,7 +1,7 @@
 //! Gives new bridge networks the uplink's MTU, as podman does for its own networks.
 //!
-//! With 1500, rootless podman's transfers take ten times as long as with its uplink's MTU of 65520. If the uplink is a
-//! VPN, packets of 1500 bytes are too large.
+//! A fixed MTU of 1500 would be too large if the uplink is a VPN. It would be too small for rootless podman, whose
+//! uplink has an MTU of 65520: transfers would take ten times as long.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::document::{Conflist, kind_of};
 
-/// Addresses for documentation. No packet is sent to them.
+/// The destinations of the route lookup that finds the uplink. They are reserved for documentation (RFC 5737 and RFC
+/// 3849), and no packet is sent to them.
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
@@ -48,13 +49,14 @@ fn choose(plugin: &mut Value) {
     }
 }
 
-/// The smallest MTU of a bridge's ports. `None` if it has none.
+/// Returns the smallest MTU among a bridge's ports, or `None` if the bridge is missing or has no ports.
 fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
     let bridge = host.link(Netns::Host, &LinkName::Name(bridge)).ok()??;
     host.links(Netns::Host, bridge.index).ok()?.iter().map(|port| port.mtu).min()
 }
 
-/// The MTU of the route to other networks. A VPN may have one that is no default route.
+/// Returns the MTU of the host's route to the internet. It looks up an address instead of reading the default route,
+/// because a VPN may override the default route with more specific routes.
 fn mtu_of_way_out(host: &mut Linux) -> Option<u32> {
     let route = OUTSIDE.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
     let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;

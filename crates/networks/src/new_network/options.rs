@@ -16,8 +16,11 @@ use super::driver::Driver;
 use crate::new_network::error::NetworkError;
 use crate::text::misspelling::most_similar;
 
+/// The drivers that create their own bridge.
 const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
+/// The drivers that connect each container with a veth pair.
 const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];
+/// Marks an option that every driver supports. The list is empty because any CNI plugin can be a driver.
 const ALL: &[Driver] = &[];
 
 /// What an option changes in the configuration.
@@ -33,9 +36,9 @@ enum Setting {
     List(&'static str),
     /// A key whose value is a number of bits. The option may end with `k`, `M` or `G`.
     Bits(&'static str),
-    /// A key of another plugin of the network, which has this type.
+    /// A key of a chained plugin. The fields are the plugin's name, like `portmap`, and the key's setting.
     Of(&'static str, &'static Setting),
-    /// No key of a plugin: [`families`], [`Driver::with_mode`] or `cnm connect` reads the option.
+    /// An option that is not passed to a plugin. [`families`], [`Driver::with_mode`] or `cnm connect` reads it.
     ReadByCnm,
     /// Whether other networks reach only published ports.
     Isolate,
@@ -49,7 +52,7 @@ enum Setting {
 }
 
 impl Setting {
-    /// The key of a plugin that gets the value.
+    /// Returns the plugin's configuration key that receives the option's value, if there is such a key.
     const fn key(self) -> Option<&'static str> {
         match self {
             Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
@@ -78,19 +81,19 @@ pub(super) enum Scope {
 /// The type and the default value of an option that all hosts share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DefaultValue {
-    /// A boolean that is `true`.
+    /// A boolean option that defaults to `true`.
     On,
-    /// A boolean that is `false`.
+    /// A boolean option that defaults to `false`.
     Off,
-    /// A rate or a burst of 0, which means unlimited.
+    /// A rate or burst that defaults to 0, which means unlimited.
     ZeroBits,
-    /// A string with this value.
+    /// A string option that defaults to this value.
     Word(&'static str),
 }
 
-/// An option of some drivers.
+/// Describes one `-o` option: which drivers support it, its names, and what it changes.
 pub(super) struct OptionSpec {
-    /// [`ALL`] drivers, or those that have it.
+    /// The drivers that support the option, or [`ALL`].
     drivers: &'static [Driver],
     /// All names of the option. The first one is shown in errors.
     pub(super) names: &'static [&'static str],
@@ -99,6 +102,7 @@ pub(super) struct OptionSpec {
 }
 
 impl OptionSpec {
+    /// Whether a driver supports the option. Chained plugins' options work with every driver that can publish ports.
     fn is_for(&self, driver: Driver) -> bool {
         let is_of_other_plugin = matches!(self.setting, Of(..)) && driver.has_ports();
         self.drivers == ALL || self.drivers.contains(&driver) || is_of_other_plugin
@@ -114,6 +118,7 @@ const fn option(
     OptionSpec { drivers, names, setting, scope }
 }
 
+/// All driver options that cnm knows.
 pub(super) const OPTIONS: &[OptionSpec] = &[
     option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
     option(ALL, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
@@ -185,13 +190,14 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
 
 pub(crate) const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
 pub(crate) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
-/// The option with the first part of the names that interfaces get in containers: `net` for net0, net1, …
+/// The option that sets the prefix of interface names in containers. For example, `net` gives net0, net1, …
 pub const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
 /// podman's option that says whether the host manages the bridge of a network.
 const MODE: &str = "mode";
 
 impl Driver {
-    /// The driver for the option `mode` of bridge networks: with `unmanaged`, the bridge exists already.
+    /// Applies a bridge network's option `mode`: returns [`Driver::UnmanagedBridge`] for `mode=unmanaged`, and
+    /// otherwise the unchanged driver.
     ///
     /// # Errors
     /// If the mode is unknown.
@@ -207,7 +213,7 @@ impl Driver {
     }
 }
 
-/// Whether the options ask for IPv4 and IPv6. `None` if they do not say it.
+/// Reads the options `com.docker.network.enable_ipv4` and `enable_ipv6`. A family is `None` if its option is missing.
 ///
 /// # Errors
 /// If a value is not `true` or `false`.
@@ -219,7 +225,7 @@ pub fn families(options: &BTreeMap<String, String>) -> Result<Families, NetworkE
     Ok(Families { v4: read(ENABLE_IPV4)?, v6: read(ENABLE_IPV6)? })
 }
 
-/// All names of the option that has this one. `None` if the driver has no such option.
+/// Returns all names of an option, given any one of them. Returns `None` if the driver has no such option.
 pub(crate) fn names_of(driver: Driver, name: &str) -> Option<&'static [&'static str]> {
     find_option(driver, name).map(|option| option.names)
 }
@@ -229,17 +235,17 @@ pub(super) fn find_option(driver: Driver, name: &str) -> Option<&'static OptionS
     OPTIONS.iter().find(|option| option.is_for(driver) && option.names.contains(&name))
 }
 
-/// The names of all options that a driver supports.
+/// Returns the names of all options that at least one driver supports.
 pub fn option_names() -> impl Iterator<Item = &'static str> {
     OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))).flat_map(|option| option.names).copied()
 }
 
-/// The options of a new network.
+/// A new network's `-o` options after parsing, grouped by the plugin that receives them.
 #[derive(Debug)]
 pub struct Options {
-    /// Keys for the plugin of the driver.
+    /// The configuration keys for the driver's plugin.
     pub keys: Map<String, Value>,
-    /// Keys for other plugins of the network, by their types.
+    /// The configuration keys for the chained plugins, by plugin name.
     pub other_plugins: BTreeMap<&'static str, Map<String, Value>>,
     /// Whether other networks reach only published ports.
     pub isolated: bool,
@@ -288,8 +294,8 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     cni::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }
-            // podman has a third value, "strict", which also drops packets of networks that are not isolated
-            // themselves.
+            // podman also accepts `isolate=strict`, which additionally blocks networks that are not isolated
+            // themselves. cnm treats it like `true`.
             Isolate => parsed.isolated = value == "strict" || flag(value).map_err(context)?,
             NoDefaultRoute => parsed.default_route = !flag(value).map_err(context)?,
             HostPrefix => {
@@ -316,12 +322,13 @@ fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
     NetworkError::of_options(&[name], error.context(format!("option {name}={value}")))
 }
 
-/// The longest burst that the plugin `bandwidth` accepts, bits.
+/// The largest burst that the plugin `bandwidth` accepts, in bits.
 const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
-/// The shortest default burst, bits: a packet with the largest MTU, and its Ethernet header, must pass.
+/// The smallest default burst, in bits. It holds one packet of the largest possible MTU with its Ethernet header.
 const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
 
-/// Adds the bursts that the plugin `bandwidth` needs. The default is the traffic of one second.
+/// Adds a burst for each rate that has none, because the plugin `bandwidth` requires both. The default burst is one
+/// second of traffic.
 fn add_bursts(limits: &mut Map<String, Value>) {
     for (rate, burst) in BANDWIDTH_KEYS {
         if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
@@ -330,7 +337,8 @@ fn add_bursts(limits: &mut Map<String, Value>) {
     }
 }
 
-/// The key of a plugin that a setting names, with its value. `None` for settings without such a key.
+/// Converts an option's value to a plugin's configuration key and JSON value. Returns `None` if the setting does not
+/// map directly to a key.
 fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
     let (key, value) = match setting {
         Flag(key) => (key, json!(flag(value)?)),
@@ -344,7 +352,7 @@ fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Erro
     Ok(Some((key.to_owned(), value)))
 }
 
-/// A value for a plugin whose keys we do not know: JSON, or otherwise a string.
+/// Parses an option's value as JSON, or else takes it as a string. Used for keys whose types cnm does not know.
 pub(crate) fn json_or_text(value: &str) -> Value {
     serde_json::from_str(value).unwrap_or_else(|_| json!(value))
 }
@@ -360,14 +368,16 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
     Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
 }
 
-/// Replaces the key in the error of a plugin by the name that it has in the `options` of the user. `interface_option`
-/// is the option that the user has set by `--interface-name`.
+/// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
+/// `master: …` becomes `option parent: …`.
+///
+/// `interface_option` is the option that `--interface-name` has set, if the user gave that flag.
 pub(crate) fn name_option(
     mut error: Error,
     options: &BTreeMap<String, String>,
     interface_option: Option<&str>,
 ) -> NetworkError {
-    // In the error of a plugin, a colon follows each key that it is about.
+    // Plugins format their errors as `key: reason`, so splitting at the colons isolates the keys.
     let mut parts: Vec<String> = error.msg.split(": ").map(str::to_owned).collect();
     let mut names = Vec::new();
     for option in OPTIONS {

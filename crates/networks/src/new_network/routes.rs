@@ -12,25 +12,27 @@ use super::document::{Conflist, kind_of};
 /// A route for containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// The subnet to which it leads.
+    /// The route's destination subnet.
     pub destination: IpNet,
-    /// `None`: the container cannot send packets to the destination.
+    /// The next hop. `None` makes this an `unreachable` route.
     pub gateway: Option<IpAddr>,
-    /// `None`: the kernel's default.
+    /// The route's metric. `None` selects the kernel's default.
     pub metric: Option<u32>,
 }
 
 impl Route {
-    /// podman's types of routes without a gateway. With each of them, a program of the container gets an error at once,
-    /// so they all become `unreachable`.
+    /// podman's route types that need no gateway. cnm installs all of them as `unreachable`, because each type makes a
+    /// container's attempt to send fail immediately.
     pub const TYPES_WITHOUT_GATEWAY: [&str; 3] = ["blackhole", "unreachable", "prohibit"];
 }
 
 impl Conflist {
-    /// Adds routes to a configuration: those with a gateway to the IPAM plugin, the others to `tuning`.
+    /// Adds the routes of `--route` to the configuration. Routes with a gateway go to the IPAM plugin, and unreachable
+    /// routes go to the plugin `tuning`.
     ///
     /// # Errors
-    /// If the network cannot have one of them.
+    /// If an unreachable route has a metric, or a route has a gateway although the network uses DHCP or has no
+    /// addresses.
     pub(crate) fn add_routes(&mut self, routes: &[Route]) -> Result<(), Error> {
         for Route { destination, gateway, metric } in routes {
             let refuse = |why: &str, advice: &str| Err(Error::config(format!("--route: {why}")).with_details(advice));
@@ -63,7 +65,7 @@ impl Conflist {
     }
 }
 
-/// Appends to a list, which may be missing.
+/// Appends an entry to a JSON array. Creates the array if it is missing.
 pub(crate) fn push(list: &mut Value, entry: Value) {
     match list.as_array_mut() {
         Some(entries) => entries.push(entry),

@@ -8,6 +8,7 @@ use problem::{Problem, Severity};
 use super::findings::{Findings, network_problem};
 use crate::properties::has_pod_routes;
 
+/// How `cnm status` names this check in its lists of what was examined and what was not.
 const SUBJECT: &str = "the routes to the other nodes, and pings to their gateway addresses";
 
 /// Adds the problems in the Kubernetes daemon's status file, or reports that the daemon is not running.

@@ -8,16 +8,16 @@ use system::file::{self, Access, Durability};
 
 use crate::new_network::Conflist;
 
-/// Exists on nodes of Kubernetes.
+/// The kubelet's state directory. If it exists, this host is taken to be a Kubernetes node.
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// Whether this is a node of Kubernetes, and its runtime uses a file for pods.
+/// Whether `file` configures the pod network: this host is a Kubernetes node, and `file` sorts first in `directory`.
 pub(crate) fn is_for_pods(directory: &Path, file: &Path) -> bool {
     Path::new(KUBELET).exists() && first_file(directory).is_ok_and(|first| first.as_deref() == Some(file))
 }
 
-/// On a node of Kubernetes, checks that another file comes before the new one: containerd and CRI-O use the first file
-/// for pods.
+/// On a Kubernetes node, fails if the new `file` would sort first in `directory`. containerd and CRI-O would then
+/// connect all new pods to the new network.
 pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
     let first = first_file(directory)?;
     if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {
@@ -33,8 +33,8 @@ pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
 
 /// Writes the file of a network.
 pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
-    // Runtimes read only files with the extensions conf, conflist and json. The caller has the lock of the directory,
-    // so one name is enough, and a killed `cnm` leaves at most one file.
+    // Runtimes ignore the temporary file because of its extension. A fixed name is safe, because the caller holds the
+    // directory's lock, and it ensures that killed commands leave at most one stale file.
     let temporary = path.with_file_name("zz-cnm.new");
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)

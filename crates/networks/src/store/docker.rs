@@ -1,5 +1,6 @@
-//! The networks of Docker that have the driver `cnm-overlay`: `/var/lib/cnm/docker/ID.json`. Docker describes a network
-//! only when it is created.
+//! Stores Docker's networks with the driver `cnm-overlay` in `/var/lib/cnm/docker/ID.json`.
+//!
+//! The driver needs its own copy, because Docker passes a network's settings only once, when it creates the network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,32 +20,34 @@ use system::file::{self, Access, Durability};
 use crate::new_network::{Driver, NewNetwork, NewSubnet};
 
 const DIRECTORY: &str = "/var/lib/cnm/docker";
-/// The metric of the overlay's default route. It is high, so that the route by Docker's own interface has priority.
+/// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
+/// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// The capability of `dnsname` for containers in which Docker's own DNS server answers.
+/// The `dnsname` capability that marks a container which uses Docker's embedded DNS server.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
 /// The capability of `vxlan-overlay` for containers that have switched IPv6 off.
 pub const IPV4_ONLY: &str = "ipv4Only";
-/// The key in the capabilities of an attachment with the ports that only Docker publishes. No plugin gets them, but
-/// `cnm graph` shows them.
+/// The capability key under which an attachment records the ports that Docker itself publishes. These ports are saved
+/// only for `cnm graph`, and are not passed to any plugin.
 pub const DOCKERS_PORTS: &str = "dockerPortMappings";
-/// The prefix of the container ids of placeholders, which have an address until Docker's container gets it.
+/// The prefix of a placeholder's container id. A placeholder is a dummy owner that reserves an IP address until
+/// Docker's real container takes the address over.
 pub const PLACEHOLDER: &str = "docker-";
-/// The interface name of placeholders.
+/// The interface name under which a [placeholder](PLACEHOLDER) reserves an IP address for a Docker container.
 pub const PLACEHOLDER_IFNAME: &str = "address";
 pub use libcni::cache::START_TIMEOUT;
 
-/// A network of Docker.
+/// The saved settings of a Docker network that uses the driver `cnm-overlay`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DockerNetwork {
-    /// 64 hexadecimal digits, different on each host.
+    /// Docker's network id: 64 hexadecimal digits. The same overlay has a different id on each host.
     pub id: String,
-    /// `None` until the first container is started.
+    /// The network's name. It is `None` until the first container is started.
     pub name: Option<String>,
-    /// At most one of each address family.
+    /// The network's subnets, at most one for each address family.
     pub subnets: Vec<IpNet>,
-    /// `--ip-range`: the parts of the subnets with the addresses for this host's containers.
+    /// `--ip-range`: the ranges from which this host's containers get their addresses.
     pub ranges: Vec<IpNet>,
     /// `--internal`.
     pub internal: bool,
@@ -57,12 +60,13 @@ pub struct DockerNetwork {
 }
 
 impl DockerNetwork {
-    /// The file of the network.
+    /// Returns the path of the file in which this network is saved.
     pub fn file(&self) -> PathBuf {
         path(&self.id)
     }
 
-    /// The description that `cnm network create` uses. As long as the name is unknown, it has the id.
+    /// Converts the network to the description that `cnm network create` uses. While the network's name is unknown, its
+    /// short id serves as the name.
     pub fn to_new_network(&self) -> NewNetwork {
         let new_subnet = |subnet: &IpNet| NewSubnet {
             subnet: *subnet,
@@ -86,7 +90,7 @@ impl DockerNetwork {
         }
     }
 
-    /// The CNI configuration.
+    /// Converts the Docker network to a CNI configuration.
     ///
     /// # Errors
     /// If the network is not valid.
@@ -94,7 +98,8 @@ impl DockerNetwork {
         let mut new = self.to_new_network();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
-        // Docker publishes the ports on this host, by its own interface in the container.
+        // Docker itself publishes ports on this host, through the interface that it adds to the container. So `portmap`
+        // is needed only for ingress ports.
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
@@ -109,32 +114,32 @@ impl DockerNetwork {
     }
 }
 
-/// The file of a network.
+/// Returns the path of the file for the Docker network with this id.
 pub fn path(id: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{id}.json"))
 }
 
-/// The file of an endpoint in the network with this id.
+/// Returns the path of an endpoint's file, given Docker's network id and endpoint id.
 pub fn endpoint_path(network: &str, endpoint: &str) -> PathBuf {
     Path::new(DIRECTORY).join(network).join(endpoint)
 }
 
-/// Deletes the files of a network's endpoints whose ids are selected.
+/// Deletes the file of each endpoint of a network for whose id `is_selected` returns true.
 pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
     let directory = Path::new(DIRECTORY).join(network);
     let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
     entries
         .filter(|entry| is_selected(&entry.file_name().to_string_lossy()))
         .try_for_each(|entry| delete(&entry.path()))?;
-    // Fails if it has other endpoints.
+    // Ignore the error: the directory must stay while it contains the files of other endpoints.
     let _ = fs::remove_dir(directory);
     Ok(())
 }
 
-/// Reads a file. `None` if it does not exist.
+/// Reads a JSON file of Docker's driver. Returns `None` if the file does not exist.
 ///
 /// # Errors
-/// If it is not valid.
+/// If the file cannot be read or parsed.
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
     let invalid = |reason: String| Error::io("read", file, reason);
     match fs::read(file) {
@@ -144,9 +149,9 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
     }
 }
 
-/// Writes a file.
+/// Replaces a JSON file of Docker's driver atomically, and syncs it to disk.
 pub fn write(path: &Path, document: &Value) -> Result<(), Error> {
-    // Two processes may write files of different networks at the same time.
+    // Each file has its own temporary name, because two processes may save different networks at the same time.
     let temporary = path.with_extension("new");
     file::replace(path, &temporary, document.to_string().as_bytes(), Access::Public, Durability::Synced)
         .map_err(|error| Error::io("write", path, error))
@@ -157,12 +162,13 @@ pub fn delete(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| Error::io("delete", path, error))
 }
 
-/// The container ids of the placeholders for containers that Docker may be starting or stopping.
+/// Returns the container ids of a network's recent [placeholders](PLACEHOLDER). Their addresses may belong to
+/// containers that Docker is still starting or stopping.
 pub(crate) fn recent_placeholders(network: &str) -> impl Iterator<Item = String> {
     host_local::recent_containers(network, START_TIMEOUT).into_iter().filter(|id| id.starts_with(PLACEHOLDER))
 }
 
-/// All networks of Docker with the driver of cnm, also those whose name is unknown.
+/// Reads all saved Docker networks with their paths, including the networks whose names are not known yet.
 pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     let Ok(entries) = fs::read_dir(DIRECTORY) else { return Vec::new() };
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -173,7 +179,7 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     files.into_iter().filter_map(read).collect()
 }
 
-/// Adds Docker's networks, except those without a name.
+/// Adds the saved Docker networks to `directory`. Skips the networks whose names are not known yet.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
         match saved.and_then(|saved| Ok((saved.name.is_some(), saved.to_cni(config_dir)?))) {

@@ -1,13 +1,16 @@
-//! The networks that only the saved results of their containers describe. nerdctl and Apptainer have their files in
-//! other directories, Nomad and BuildKit have none, and Multus has them in the cluster.
+//! Finds networks that are known only from their containers' saved CNI results.
+//!
+//! These networks have no file in cnm's configuration directory: nerdctl and Apptainer use other directories, Nomad and
+//! BuildKit use no files, and Multus stores its networks in the Kubernetes API.
 
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::runtime::Runtime;
 
-/// Adds the networks of containers that `networks` lacks. One that has the name of a built-in network replaces it, like
-/// `bridge` of nerdctl.
+/// Adds the networks that the `attachments` of existing containers use, but `networks` lacks.
+///
+/// Such a network replaces a different built-in network of the same name. For example, nerdctl has its own `bridge`.
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &[Attachment]) {
     let locator = Locator::default();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
@@ -26,6 +29,7 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
     }
 }
 
+/// Whether two networks use the same driver and the same bridge name.
 fn has_same_bridge(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.main_plugin().name == second.main_plugin().name
         && first.driver_conf().bridge() == second.driver_conf().bridge()

@@ -13,16 +13,16 @@ use model::{Kernel, Netns};
 use crate::store::docker::{self, DockerNetwork};
 use crate::store::podman;
 
-/// Routes with a shorter prefix are ignored: they are default routes, or replace one, like the route to 0.0.0.0/1 of a
-/// VPN.
+/// The shortest prefix with which a route's destination counts as a used subnet. Shorter prefixes are default routes or
+/// their replacements, like a VPN's route to 0.0.0.0/1.
 const MIN_ROUTE_PREFIX: u8 = 4;
 
-/// A subnet that is used.
+/// A subnet that a network or the host already uses, so a new network must not overlap it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UsedSubnet {
-    /// Its first address and prefix length.
+    /// The subnet's network address and prefix length.
     pub subnet: IpNet,
-    /// What uses it, for messages: `subnet 10.7.0.0/24 of network web`.
+    /// A description of the subnet and its owner for error messages, like `subnet 10.7.0.0/24 of network web`.
     pub user: String,
 }
 
@@ -48,7 +48,7 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
     }
 
     for (_, network) in docker::read_all() {
-        // Those with a name are among `networks`.
+        // Skip Docker networks whose names are known: `networks` contains them, so they were added above.
         let Some(DockerNetwork { id, subnets, .. }) = network.ok().filter(|network| network.name.is_none()) else {
             continue;
         };
@@ -58,7 +58,7 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
     used
 }
 
-/// The networks in the directories of a directory. nerdctl has a directory for each namespace of containerd.
+/// Reads the networks in the subdirectories of `directory`. nerdctl has a subdirectory for each containerd namespace.
 fn in_directories(directory: &Path) -> Vec<NetworkConfig> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let directories = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
@@ -68,7 +68,7 @@ fn in_directories(directory: &Path) -> Vec<NetworkConfig> {
 /// The subnets of the host's addresses and routes.
 ///
 /// # Errors
-/// If the kernel does not list them.
+/// If a netlink request fails.
 pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut host = Linux::open(None)?;
     let addresses = host.all_addresses(Netns::Host)?;

@@ -1,6 +1,7 @@
-//! Finds the word that was probably meant.
+//! Suggests the correct spelling of a mistyped name, for "did you mean" messages.
 
-/// The known key of which `key` is probably a misspelling. At most two of five letters may differ, in any letter case.
+/// Returns the `known` word that is most similar to `key`, if at most two in five letters differ. The comparison is
+/// case-insensitive.
 pub(crate) fn most_similar<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     let distance = |known: &str| strsim::osa_distance(&key.to_ascii_lowercase(), &known.to_ascii_lowercase());
     let (distance, known) = known.iter().map(|known| (distance(known), *known)).min()?;

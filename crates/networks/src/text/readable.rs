@@ -26,7 +26,8 @@ const FIRST_KEYS: [&str; 19] = [
     "Subnet",
 ];
 
-/// JSON for people: objects begin with the keys that name them, and the others are sorted.
+/// Serializes JSON in a readable order: well-known keys like `name` and `type` first, then all other keys
+/// alphabetically.
 pub struct Readable<'a>(pub &'a Value);
 
 impl Serialize for Readable<'_> {

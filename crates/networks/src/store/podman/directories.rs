@@ -1,4 +1,4 @@
-//! The directories of podman and of its networks. Rootless podman has its own network, mount and user namespace.
+//! Finds the directories in which rootful and rootless podman save their networks.
 
 use std::env;
 use std::path::PathBuf;
@@ -23,12 +23,13 @@ fn users_directory() -> Option<PathBuf> {
     (is_rootless_podman() || !is_root()).then(|| data.join("containers/storage/networks"))
 }
 
-/// Whether a network is one of rootless podman.
+/// Whether a network belongs to the user's rootless podman.
 pub fn is_rootless(network: &NetworkConfig) -> bool {
     users_directory().is_some_and(|directory| network.file.starts_with(directory))
 }
 
-/// Whether this process reaches the containers of a network.
+/// Whether this process runs in the right namespaces to manage a network's containers. A rootless network requires
+/// rootless podman's namespaces, and every other network requires the host's.
 pub fn is_here(network: &NetworkConfig) -> bool {
     is_rootless_podman() == is_rootless(network)
 }

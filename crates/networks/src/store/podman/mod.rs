@@ -1,4 +1,4 @@
-//! The networks that podman 5 has saved, and where.
+//! Reads the networks that podman 5 has saved, and converts them to CNI configurations.
 
 mod directories;
 mod network;

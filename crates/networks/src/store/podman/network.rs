@@ -16,20 +16,21 @@ const METRIC: u32 = 100;
 /// The metric of routes in podman's own macvlan networks.
 const MACVLAN_METRIC: u32 = 99;
 
-/// The key of podman's option `--ipam-driver`.
+/// The key in podman's `ipam_options` that holds the value of `--ipam-driver`.
 pub const IPAM_DRIVER: &str = "driver";
 
-/// The drivers of cnm with the names that they have in podman.
+/// cnm's drivers, each with its name in `podman network create --driver`.
 pub const DRIVERS: [(&str, Driver); 3] =
     [("overlay", Driver::Overlay), ("cnm-bridge", Driver::Bridge), ("cnm-macvlan", Driver::Macvlan)];
 
-/// A network of podman with a driver of cnm. podman and netavark leave out what is empty.
+/// The JSON of a podman network that uses one of cnm's drivers. All fields are optional, because podman and netavark
+/// omit empty values.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct PodmanNetwork {
     /// The name of the network.
     pub name: String,
-    /// 64 hexadecimal digits.
+    /// podman's network id: 64 hexadecimal digits.
     pub id: String,
     /// `--interface-name`: the bridge, or the parent of a macvlan network.
     pub network_interface: Option<String>,
@@ -55,7 +56,7 @@ pub struct PodmanNetwork {
 struct PodmanRoute {
     destination: IpNet,
     gateway: Option<IpAddr>,
-    /// podman 6 has types of routes without a gateway.
+    /// The route's type, since podman 6. Types like `blackhole` need no gateway.
     route_type: Option<String>,
     metric: Option<u32>,
 }
@@ -91,7 +92,7 @@ struct LeaseRange {
     end_ip: Option<IpAddr>,
 }
 
-/// The driver that has this name in podman. `None` if it is none of cnm.
+/// Returns cnm's driver for a podman driver name, or `None` if the name belongs to another project's driver.
 pub fn find_driver(name: &str) -> Option<Driver> {
     DRIVERS.into_iter().find(|(known, _)| *known == name).map(|(_, driver)| driver)
 }
@@ -114,10 +115,11 @@ impl PodmanNetwork {
         if let Some(interface) = self.network_interface.as_ref().filter(|name| !name.is_empty()) {
             options.insert(driver.interface_option().to_owned(), interface.clone());
         }
-        // An unknown mode is an error when the options are parsed.
+        // Ignore an unknown `mode` here: `options::parse` reports it later.
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
-        // Networks with subnets have this value, too, so that podman does not choose the addresses.
+        // A network with subnets may also be saved with the IPAM driver `dhcp`, only to keep podman from assigning
+        // addresses. So the network really uses DHCP only if it has no subnets.
         let wants_dhcp = self.ipam_driver() == IpamDriver::Dhcp;
         NewNetwork {
             name: self.name.clone(),
@@ -135,18 +137,18 @@ impl PodmanNetwork {
     /// Adds the routes for containers to the network's configuration.
     ///
     /// # Errors
-    /// If the network cannot have one of them.
+    /// If a route is invalid, or does not work with the network's IPAM driver.
     pub fn add_routes(&self, driver: Driver, conflist: &mut Conflist) -> Result<(), Error> {
         let routes = self.routes.iter().flatten().map(|route| route.to_route(default_metric(driver)));
         let mut routes = routes.collect::<Result<Vec<Route>, Error>>()?;
-        // Containers without addresses reach no gateway.
+        // Without an IPAM plugin, drop the routes via a gateway: a container without an address cannot reach a gateway.
         routes.retain(|route| route.gateway.is_none() || conflist.has_ipam());
         conflist.add_routes(&routes)
     }
 }
 
-/// The metric of routes, as in podman's own networks. A container may have both, and uses the one with the lower
-/// metric.
+/// Returns the route metric that podman's own driver of the same kind uses. The metric decides which default route wins
+/// in a container that is connected to both a podman network and a cnm network.
 fn default_metric(driver: Driver) -> u32 {
     if driver == Driver::Macvlan { MACVLAN_METRIC } else { METRIC }
 }
@@ -172,13 +174,13 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     let chosen = new.options.clone();
     new.options.entry("metric".to_owned()).or_insert_with(|| default_metric(driver).to_string());
     if driver == Driver::Overlay {
-        // podman adds the first address of the subnet as gateway, but each host of an overlay has its own.
+        // Drop the gateway that podman fills in: in an overlay, each host has its own gateway address.
         new.subnets.iter_mut().for_each(|subnet| subnet.gateway = None);
     }
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &chosen);
-    // COMPAT(0.1.0-beta): its networks have no key `mtu`, and keep the kernel's default.
+    // COMPAT(0.1.0-beta): networks created by that version have no key `mtu`. They keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
         // Rootless podman cannot write to the default directory.

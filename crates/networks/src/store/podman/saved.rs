@@ -14,10 +14,10 @@ use serde_json::Value;
 use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
 
-/// Adds podman's networks that have a driver of cnm.
+/// Adds the podman networks that use one of cnm's drivers to `directory`.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     if is_rootless_podman() {
-        // Root's networks do not concern the user, so it is no problem if they may not read their directory.
+        // Do not warn that root's configuration directory is unreadable: rootless podman does not use root's networks.
         directory.invalid_files.retain(|(file, _)| file != config_dir);
     }
     for (file, saved) in read_all() {
@@ -42,21 +42,25 @@ pub(crate) fn subnets_by_network() -> Vec<(String, Vec<IpNet>)> {
     networks
 }
 
-/// All networks of podman as JSON, with their files. Those with other drivers may have unknown fields.
+/// Reads all podman networks with their paths. Returns untyped JSON, because networks of other drivers may have unknown
+/// fields.
 fn read_all() -> Vec<(PathBuf, Result<Value, Error>)> {
     let files = networks_directories().into_iter().flat_map(|directory| files(&directory));
     files.map(|file| (file.clone(), read(&file))).collect()
 }
 
-/// The size and the modification time of podman's directories and of each network's file. The directory changes even
-/// if a network is created and removed between two calls. The file changes when podman writes it after its creation.
+/// Returns the size and modification time of podman's network directories and files, so that callers can detect
+/// changes.
+///
+/// A directory's time reveals even a network that was created and removed between two calls. A file's size and time
+/// reveal that podman has written to the file after creating it.
 pub(crate) fn file_versions() -> Vec<(u64, Option<SystemTime>)> {
     let mut paths = networks_directories();
     paths.extend(networks_directories().iter().flat_map(|directory| files(directory)));
     paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.len(), file.modified().ok())).collect()
 }
 
-/// The files of networks in a directory, sorted.
+/// Returns the sorted paths of the `.json` files in a directory.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -74,7 +78,7 @@ fn invalid(error: serde_json::Error) -> Error {
     Error::config(error.to_string())
 }
 
-/// Translates a network to a CNI configuration. `None` if it has another driver.
+/// Converts a podman network to a CNI configuration. Returns `None` if the network does not use one of cnm's drivers.
 fn translate(saved: &Value, file: &Path, config_dir: &Path) -> Result<Option<NetworkConfig>, Error> {
     let Some(driver) = saved["driver"].as_str().and_then(find_driver) else { return Ok(None) };
     let conflist = configuration(driver, &PodmanNetwork::deserialize(saved).map_err(invalid)?)?;
