@@ -1,5 +1,5 @@
-//! Keeps one process of each plugin of cnm for many calls ([`BATCH_ARGUMENT`]). Starting a process for each call would
-//! take most of the time of a command that visits every container.
+//! Reuses one process for many calls of the same cnm plugin ([`BATCH_ARGUMENT`]). Otherwise a command that visits every
+//! container would spend most of its time starting processes.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -14,18 +14,19 @@ use system::process::Call;
 
 use crate::published_ports::CurrentNetworks;
 
-/// What is known about the plugins during one command, and their processes.
+/// The running plugin processes and the cached lookups that the plugin calls of one command share.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) networks: CurrentNetworks,
-    /// The configuration keys, by the plugin's binary.
+    /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
-    /// `None` if the plugin has to be executed for each call.
+    /// The running process of each plugin binary. `None` if the plugin needs a new process for each call.
     processes: HashMap<PathBuf, Option<Coprocess>>,
 }
 
 impl Batch {
-    /// Calls a plugin of cnm, and returns its output or its error. `None` if it has to be executed instead.
+    /// Sends a request to a plugin's batch process, and returns the plugin's output or error. Returns `None` if there
+    /// is no working batch process; the caller must then execute the plugin normally.
     pub(crate) fn call(
         &mut self,
         program: &Path,
@@ -48,8 +49,10 @@ impl Batch {
     }
 }
 
-/// Starts a plugin's batch process. `None` for a script, which may be a wrapper that must see each call, and for a
-/// plugin that refuses the argument, as cnm's plugins up to 0.1.0 do.
+/// Starts a plugin's batch process.
+///
+/// Returns `None` for a script, because it may be a wrapper that must see each call. Also returns `None` if the plugin
+/// refuses [`BATCH_ARGUMENT`], as cnm's plugins up to 0.1.0 do.
 fn start(program: &Path) -> Option<Coprocess> {
     let mut magic = [0; 4];
     File::open(program).and_then(|mut file| file.read_exact(&mut magic)).ok().filter(|()| magic == *b"\x7fELF")?;

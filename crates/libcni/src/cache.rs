@@ -28,7 +28,7 @@ pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 /// How long Docker may need from one step of a container's start to the next one.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Seconds since 1970.
+/// Returns the current Unix time in seconds.
 pub fn unix_time() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
@@ -57,7 +57,7 @@ pub struct Attachment {
     pub result: Option<Object>,
 }
 
-/// The content of a file, with the order of libcni's fields.
+/// The JSON of a saved attachment. The fields are in the same order as in Go's libcni.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct FileContent {
@@ -120,7 +120,7 @@ impl Attachment {
         })
     }
 
-    /// The identity of the attachment's objects in the kernel.
+    /// Returns the owner with which the attachment's links and firewall rules are marked.
     pub fn owner(&self) -> Owner {
         Owner::new(&self.network, &self.container_id, &self.ifname)
     }
@@ -135,7 +135,8 @@ impl Attachment {
         })
     }
 
-    /// A copy whose network namespace has another path, also in the result.
+    /// Returns a copy of the attachment with `path` as its network namespace. The result's `sandbox` fields are
+    /// updated, too.
     #[must_use]
     pub fn with_netns(&self, path: &str) -> Self {
         let mut result = self.result.clone();
@@ -146,7 +147,7 @@ impl Attachment {
         Self { netns: path.to_owned(), result, ..self.clone() }
     }
 
-    /// Whether it is the `lo` of a pod, which containerd attaches to a network of its own.
+    /// Whether the attachment is a pod's `lo` interface, which containerd attaches to the network `cni-loopback`.
     pub fn is_loopback(&self) -> bool {
         self.network == "cni-loopback"
     }
@@ -178,23 +179,23 @@ fn netns_of_result(result: &Object) -> Option<String> {
     paths.find(|path| !path.is_empty()).map(str::to_owned)
 }
 
-/// The files of libcni.
+/// libcni's result cache: the directories in which runtimes save one file for each attachment.
 #[derive(Debug, Clone)]
 pub struct Cache {
     directory: PathBuf,
 }
 
-/// What [`Cache::read`] has found.
+/// The attachments and the invalid files in the result cache.
 #[derive(Debug, Default)]
 pub struct CacheContent {
-    /// Sorted by file name.
+    /// The valid attachments, sorted by file name.
     pub attachments: Vec<Attachment>,
     /// Files that cannot be read, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
 }
 
 impl Cache {
-    /// `directory` is `/var/lib/cni`, except in tests.
+    /// Returns the cache in `directory`, which is normally `/var/lib/cni`.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self { directory: directory.into() }
     }
@@ -237,7 +238,7 @@ impl Cache {
         Ok(content)
     }
 
-    /// Whether a network has an attachment. Reads only as many files as it must.
+    /// Whether a network has a saved attachment. Stops reading files at the first match.
     #[must_use]
     pub fn has_attachment_to(&self, network: &str) -> bool {
         let prefix = format!("{network}-");
@@ -247,7 +248,7 @@ impl Cache {
         attachments.any(|attachment| attachment.network == network)
     }
 
-    /// Reads the files whose names are selected.
+    /// Reads each result file for whose name `is_selected` returns true.
     fn read_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
         for directory in self.all_results() {
@@ -300,7 +301,7 @@ impl Cache {
             attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
         // libcni reads every file in `results`, so the temporary file must be outside.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
-        // Like libcni, it does not wait for the disk: no container survives a power failure.
+        // Like libcni, skip fsync: after a power failure the containers are gone, so their results are not needed.
         file::replace(path, &temporary, &bytes, Access::Private, Durability::Volatile)
             .map_err(|error| io_error(&format!("cannot save the result in {}", path.display()), &error))
     }
@@ -323,13 +324,16 @@ impl Cache {
         self.all_results().iter().find_map(modified)
     }
 
-    /// When files were last created or deleted, for each directory.
+    /// Returns the modification time of each result directory, so that callers can detect added and removed
+    /// attachments.
     pub fn versions(&self) -> [Option<SystemTime>; 3] {
         self.all_results().map(|directory| fs::metadata(directory).ok()?.modified().ok())
     }
 
-    /// Deletes the empty files that a power failure has left. A new one may be a file that libcni is writing. Ignores
-    /// errors: they cause only warnings.
+    /// Deletes the empty result files that a power failure has left.
+    ///
+    /// Files younger than a minute are kept, because libcni may still be writing them. Errors are ignored, because a
+    /// remaining empty file only causes a warning.
     pub fn remove_empty_files(&self) {
         let is_old = |time: SystemTime| time.elapsed().map_or(true, |age| age.as_secs() >= 60);
         for (path, _) in self.read().unwrap_or_default().invalid_files {

@@ -21,7 +21,7 @@ const BUILT_IN: [&str; 3] = [
     include_str!("../../../conf-examples/none.conflist"),
 ];
 
-/// The name of `docker run --network` for the default network. No new network can have it.
+/// The name that selects the default network in `docker run --network`. No new network can have this name.
 pub const PREDEFINED: &str = "default";
 /// The creation time of a network without a file: Go's zero time, as Docker prints it.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";

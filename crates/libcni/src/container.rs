@@ -11,12 +11,13 @@ use crate::endpoint::{Locator, NetnsState};
 use crate::id::{is_prefix_of, short_id};
 use crate::sandbox::short_name;
 
-/// The key with which `cnm` passes the name of a sandbox to the plugins, like podman.
+/// The `CNI_ARGS` key in which `cnm` passes a sandbox's name to the plugins. podman uses the same key.
 pub const POD_NAME: &str = "K8S_POD_NAME";
 /// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm also uses it for the id of a Docker container, because
 /// Docker's endpoints have their own ids.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
+/// Returns the value of a key in an attachment's `CNI_ARGS`.
 fn argument<'a>(attachment: &'a Attachment, wanted: &str) -> Option<&'a str> {
     attachment.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
 }
@@ -26,7 +27,8 @@ pub fn name(attachment: &Attachment) -> Option<&str> {
     NAME_KEYS.iter().find_map(|key| argument(attachment, key))
 }
 
-/// Like [`name`], but with the id if it is one of Nomad's allocations, which share their names: `web-ae8eb08d`.
+/// Returns the name of an attachment's container. For Nomad, appends the short allocation id (`web-ae8eb08d`), because
+/// several allocations share one name.
 fn unique_name(attachment: &Attachment) -> Option<String> {
     let name = name(attachment)?;
     Some(
@@ -68,11 +70,11 @@ fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
     [id].into_iter().chain(id.split_once('-').map(|(_, hash)| hash)).chain(engine_id(attachment))
 }
 
-/// Finds an attachment of the container with this name or id, or else with this prefix of its id. Existing containers
-/// come before deleted ones.
+/// Finds an attachment of the container with this name or id. Without an exact match, `argument` is tried as an id
+/// prefix. Existing containers are preferred to deleted ones.
 ///
 /// # Errors
-/// If several containers have the name.
+/// If several containers match.
 pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<&'a Attachment>, Error> {
     let mut matching: Vec<&Attachment> = attachments
         .iter()

@@ -6,22 +6,24 @@ use sha2::{Digest, Sha256};
 /// How many characters of an id Docker prints.
 pub const SHORT_ID: usize = 12;
 
-/// The fewest digits that name a network or a container, as in git. Shorter ones, like `db`, are often names.
+/// The minimum length of an id prefix that selects a network or container, as in git. A shorter argument, like `db`, is
+/// more likely a name.
 const MIN_PREFIX: usize = 4;
 
-/// Whether an argument is an id or its prefix. Ids that are not hexadecimal, like `default-web`, need a longer prefix.
+/// Whether `argument` is a prefix of `id` that is long enough to select it. A hexadecimal id or UUID needs 4
+/// characters; any other id, like `default-web`, needs 12.
 pub fn is_prefix_of(argument: &str, id: &str) -> bool {
     let is_hash = is_uuid(id) || id.bytes().all(|byte| byte.is_ascii_hexdigit());
     argument.len() >= if is_hash { MIN_PREFIX } else { SHORT_ID } && id.starts_with(argument)
 }
 
-/// Whether it has the form of the ids of Nomad's allocations.
+/// Whether an id is a UUID, like the id of a Nomad allocation.
 fn is_uuid(id: &str) -> bool {
     id.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && id.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
 }
 
-/// The beginning of an id, as Docker or Nomad prints it. Ids of less than 32 characters are not hashes, and are not
-/// shortened.
+/// Shortens an id as Docker prints it, or a UUID as Nomad prints it. An id of at most 32 characters is returned
+/// unchanged, because it is probably a name rather than a hash.
 pub fn short_id(id: &str) -> &str {
     let length = if is_uuid(id) { NOMAD_SHORT_ID } else { SHORT_ID };
     if id.len() > 32 { id.get(..length).unwrap_or(id) } else { id }

@@ -1,7 +1,7 @@
 //! What a container runtime does, like Go's libcni: reads network configurations, calls their plugins, and saves the
 //! results.
 //!
-//! This crate knows no command line, and not how podman and Docker store their networks.
+//! This crate does not parse command lines, and does not know how podman and Docker store their networks.
 
 #![warn(clippy::print_stderr)]
 

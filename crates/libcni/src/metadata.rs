@@ -7,23 +7,23 @@ use serde_json::Value;
 
 use crate::id::network_id;
 
-/// Whether the file was written by `cnm network create`: then its value is [`CNM`].
+/// The key that names the creator of a network's file. `cnm network create` sets it to [`CNM`].
 pub const CREATED_BY: &str = "createdBy";
-/// The value of [`CREATED_BY`].
+/// The value of [`CREATED_BY`] in the files that `cnm network create` writes.
 pub const CNM: &str = "cnm";
-/// The id of a network of podman 5.
+/// The configuration key that holds podman 5's id of the network.
 pub const PODMAN_ID: &str = "podmanID";
-/// The id of a network of Docker.
+/// The configuration key that holds Docker's id of the network.
 pub const DOCKER_ID: &str = "dockerID";
 /// The key in `args` with the options of `--ipam-opt`.
 pub const IPAM_OPTIONS: &str = "ipam_options";
 
-/// What container engines know about a network, and plugins do not need.
+/// A network's id, labels, options and origin. Container engines show these values; plugins do not need them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Metadata {
-    /// 64 hexadecimal digits.
+    /// The network's id: 64 hexadecimal digits.
     pub id: String,
-    /// The labels of podman and nerdctl.
+    /// The network's labels, read from the keys in which podman and nerdctl save them.
     pub labels: BTreeMap<String, String>,
     /// The options of the driver.
     pub options: BTreeMap<String, String>,
@@ -38,9 +38,9 @@ pub struct Metadata {
 pub enum Origin {
     /// `cnm network create`.
     Cnm,
-    /// podman 5, with a driver of cnm.
+    /// podman 5, with one of cnm's drivers.
     Podman,
-    /// Docker, with the driver of cnm.
+    /// Docker, with the driver `cnm-overlay`.
     Docker,
     /// Any other program, or a person.
     Other,
@@ -69,7 +69,7 @@ impl Metadata {
     }
 }
 
-/// The members of an object whose values are strings.
+/// Converts a JSON object to a map of strings. Skips values that are not strings.
 fn strings(object: &Value) -> BTreeMap<String, String> {
     let members = object.as_object().into_iter().flatten();
     members.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()

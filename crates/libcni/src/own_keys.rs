@@ -9,9 +9,9 @@ use crate::configuration::{NetworkConfig, Plugin};
 /// What is lost if a plugin ignores a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A limit on who reaches a container, or whom the container reaches.
+    /// The key restricts a container's traffic, so ignoring the key weakens the container's isolation.
     Safety,
-    /// Any other behaviour.
+    /// The key enables a feature that does not affect isolation.
     Feature,
 }
 
@@ -43,7 +43,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("firewall", "acceptPublishedPorts", Safety),
     OwnKey::new("host-local", "auxiliaryAddresses", Feature),
     OwnKey::new("ipvlan", "flag", Safety).unless("bridge"),
-    // The reference plugins ipvlan and macvlan would connect the container to the LAN of the default route.
+    // The reference plugins ignore `parent`, and would connect the container to the default route's LAN instead.
     OwnKey::new("ipvlan", "parent", Safety),
     OwnKey::new("macvlan", "parent", Safety),
     OwnKey::new("macvlan", "bclim", Feature),
@@ -79,12 +79,12 @@ impl OwnKey {
     }
 }
 
-/// The keys that only cnm has in the configuration of the plugin `kind`.
+/// Returns the cnm-only keys that a plugin's configuration uses. `kind` is the plugin's `type`.
 pub fn of_plugin(kind: &str, conf: &Node<'_>) -> Vec<OwnKey> {
     OWN_KEYS.iter().filter(|key| key.plugin == kind && key.is_used_in(conf)).copied().collect()
 }
 
-/// The keys that only cnm has in the configurations of a network's plugins and IPAM plugins.
+/// Returns the cnm-only keys that a network's plugins and IPAM plugins use.
 pub fn of_network(network: &NetworkConfig) -> Vec<OwnKey> {
     let mut keys = Vec::new();
     for plugin in &network.plugins {

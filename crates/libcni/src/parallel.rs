@@ -1,4 +1,4 @@
-//! Visits many containers on several processors.
+//! Processes many containers in parallel threads.
 
 use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
@@ -8,9 +8,10 @@ use system::progress;
 
 use crate::runtime::Runtime;
 
-/// Each thread starts its own processes of the plugins, which pays only with this number of containers.
+/// The minimum number of containers for each thread. Every thread starts its own plugin processes, which costs more
+/// time than it saves with fewer containers.
 const CONTAINERS_PER_THREAD: usize = 50;
-/// More threads would mostly wait for the kernel's locks, and for the resolver.
+/// The maximum number of threads. More threads would mostly wait for kernel locks and for `cnm-resolver`.
 const MAX_THREADS: usize = 4;
 
 /// Calls `work` for each container with a [batched](Runtime::batched) runtime, and shows the progress. The calls begin,

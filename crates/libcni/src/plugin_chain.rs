@@ -167,7 +167,7 @@ impl<'a> PluginChain<'a> {
         serde_json::from_str(&converted).ok()
     }
 
-    /// Parses the answer to ADD. Adds `cniVersion` if it is missing.
+    /// Parses the result that a plugin has printed for ADD. Adds `cniVersion` if it is missing.
     fn parse_answer(&self, plugin: &Plugin, stdout: &[u8]) -> Result<Object, Error> {
         let parse = || {
             let answer: Option<Object> = serde_json::from_slice(stdout)

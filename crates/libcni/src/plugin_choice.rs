@@ -19,7 +19,7 @@ use crate::own_keys::{self, OwnKey};
 use crate::plugin_kind::PluginKind;
 use crate::runtime::Runtime;
 
-/// A plugin that no other project has.
+/// The name of a plugin that only cnm provides. Its file identifies a directory with cnm's plugins.
 pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 
 /// Another project's plugin, and the keys of a network that it would ignore.
@@ -27,7 +27,7 @@ pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 pub struct IgnoredKeys {
     /// The plugin's binary.
     pub program: PathBuf,
-    /// At least one key.
+    /// The keys that the plugin would ignore. Never empty.
     pub keys: Vec<OwnKey>,
 }
 
@@ -38,8 +38,11 @@ impl fmt::Display for IgnoredKeys {
 }
 
 impl Runtime {
-    /// The runtime that calls a network's plugins. If the network needs cnm, the directory of cnm's plugins comes
-    /// before the directories that would hide them. Drivers find their IPAM plugin in the same `CNI_PATH`.
+    /// Returns the runtime with which to call a network's plugins.
+    ///
+    /// If the network needs cnm's plugins, their directory is moved forward in `CNI_PATH`, so that other projects'
+    /// plugins of the same names do not shadow them. The new order also applies when a driver looks for its IPAM
+    /// plugin.
     pub fn for_network(&self, network: &NetworkConfig) -> Cow<'_, Self> {
         let Some(path) = self.reorder_path(network) else { return Cow::Borrowed(self) };
         let mut runtime = self.clone();
@@ -47,8 +50,10 @@ impl Runtime {
         Cow::Owned(runtime)
     }
 
-    /// The runtime that disconnects a container. If the plugins that hide cnm's have connected it, they get the DEL,
-    /// because they have not created the rules that the configuration describes.
+    /// Returns the runtime with which to call DEL for an attachment.
+    ///
+    /// This is normally [`Runtime::for_network`]. But if another project's driver has connected the container,
+    /// `CNI_PATH` keeps its order, so that the plugins that created the container's rules also delete them.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
         let driver = network.main_plugin();
@@ -59,7 +64,8 @@ impl Runtime {
         runtime
     }
 
-    /// The `CNI_PATH` of [`Runtime::for_network`]. `None` if no other order is needed, or none would help.
+    /// Returns `CNI_PATH` with cnm's plugin directory moved before the first directory that shadows a needed plugin.
+    /// Returns `None` if the network does not need cnm's plugins, or if they are missing or not shadowed.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
         let mut kinds: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
         if network.main_plugin().kind() == PluginKind::Overlay {
@@ -102,7 +108,7 @@ impl Runtime {
     /// Checks that the first plugins in `CNI_PATH` ignore no key of a network.
     ///
     /// # Errors
-    /// Code 999, as for a missing plugin: the configuration is valid.
+    /// If a key would be ignored. The code is 999, as for a missing plugin, because the configuration itself is valid.
     pub fn refuse_ignored_keys(&self, network: &NetworkConfig) -> Result<(), Error> {
         let ignored: Vec<String> = self.find_ignored_keys(network).iter().map(ToString::to_string).collect();
         if ignored.is_empty() {
@@ -127,7 +133,8 @@ impl Runtime {
     /// Whether a file is one of cnm's plugins.
     fn is_own_program(&self, program: &Path) -> bool {
         let Ok(metadata) = program.metadata() else { return false };
-        // The plugins of an installation are copies or links of one binary. Comparing them saves ADD a child process.
+        // All of cnm's plugins are copies or links of one binary. So first compare the file with the `vxlan-overlay`
+        // next to it, which is faster than executing the plugin to ask for its keys.
         let unique = program.with_file_name(UNIQUE_PLUGIN).metadata();
         let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
         is_copy || self.keys_of_program(program).is_some()

@@ -1,6 +1,6 @@
 //! The plugins that the runtime treats in a special way.
 
-/// What the `type` of a plugin or an IPAM plugin names. The executable may be cnm's or another project's.
+/// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PluginKind {
     /// The plugin `bandwidth`.

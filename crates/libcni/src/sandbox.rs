@@ -12,7 +12,7 @@ use system::lock::lock_sandbox;
 /// The network namespace that an argument names. It may not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
-    /// The argument, for messages.
+    /// The name or path as the user typed it, for messages.
     pub name: String,
     /// Absolute path without `.` and `..`.
     pub path: String,

@@ -1,8 +1,8 @@
 //! Finds the endpoint of a saved attachment in the kernel.
 //!
-//! The saved path of a network namespace is only a hint. `/proc/PID/ns/net` leads to another process after a reboot,
-//! and the path of Apptainer exists only in its own mount namespace. The endpoint's link decides: whether the container
-//! exists, where its namespace is, and whether cnm has connected it.
+//! The saved path of a network namespace is only a hint: `/proc/PID/ns/net` belongs to another process after a reboot,
+//! and Apptainer's path exists only in Apptainer's mount namespace. So this module searches for the endpoint's link.
+//! The link shows whether the container exists, where its namespace is, and whether cnm has connected it.
 
 mod namespace;
 mod traces;
@@ -29,45 +29,50 @@ pub enum NetnsState {
     Exists,
     /// The namespace has neither a path nor a process. An open file descriptor may still keep it alive.
     Deleted,
-    /// The file does not contain the path, or the runtime is about to create the namespace.
+    /// The saved attachment has no namespace path, or the runtime is about to create the namespace.
     Unknown,
 }
 
-/// What the kernel knows of an attachment's link.
+/// Whether an attachment's link exists in the kernel, and who has created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
     /// The link has cnm's mark, so cnm's driver will execute the attachment's DEL.
     Marked,
-    /// Like `Marked`, but its end in the sandbox was moved to a namespace that cannot be entered.
+    /// The veth pair has cnm's mark, but the container's end was moved to a namespace that cnm cannot enter.
     Moved,
-    /// DEL has begun to delete the link, or a later ADD has created it.
+    /// The attachment is ending: DEL has begun to delete its link, or a later ADD has replaced the link.
     Leaving,
     /// The link does not exist.
     Missing,
-    /// Another project's plugin has connected the container.
+    /// Another project's plugin has connected the container, or the link could not be examined.
     Foreign,
-    /// The network has no links.
+    /// The network's driver, like `host` or `none`, creates no link.
     NotNeeded,
 }
 
-/// The endpoint of an attachment.
+/// The current state of a saved attachment in the kernel: its network namespace and its link.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
-    /// Whether its network namespace exists.
+    /// Whether the container's network namespace exists.
     pub netns_state: NetnsState,
-    /// The path of the namespace for the plugins. Empty if the saved one leads to another namespace.
+    /// The path to pass to the plugins as `CNI_NETNS`. Empty if the saved path may lead to another container's
+    /// namespace.
     pub netns: String,
-    /// The id that the host has for the namespace.
+    /// The namespace's id (nsid) as seen from the host.
     pub netns_id: Option<i32>,
-    /// What is known of its link.
+    /// Whether the endpoint's link exists, and who has created it.
     pub link_state: LinkState,
-    /// The link and where it is, if that is certain: the host's end of a veth pair, or the link in the sandbox.
+    /// The host's end of the veth pair, or else the link in the sandbox, with its location. `None` unless the link was
+    /// identified with certainty.
     pub link: Option<(Netns, Link)>,
     /// Whether a container may still use the endpoint's addresses. True in case of doubt.
     pub is_in_use: bool,
 }
 
-/// Finds endpoints. It lists processes and namespaces at most once, so create it after the attachments were read.
+/// Finds the endpoints of saved attachments in the kernel.
+///
+/// A locator caches the list of namespaces. Create it after reading the attachments, or it may miss the namespace of a
+/// new container.
 #[derive(Debug, Default)]
 pub struct Locator {
     namespaces: OnceLock<Vec<Namespace>>,
@@ -81,13 +86,14 @@ impl Locator {
         self.locate(attachment).netns_state
     }
 
-    /// A copy of an attachment for DEL, which must not delete links in the namespace of another container.
+    /// Returns a copy of an attachment whose namespace path is safe for DEL. An outdated path is corrected or cleared,
+    /// so that DEL cannot delete another container's links.
     pub fn resolve(&self, attachment: &Attachment) -> Attachment {
         Attachment { netns: self.locate(attachment).netns, ..attachment.clone() }
     }
 
-    /// A path that leads to the network namespace of an attachment, or else the saved one. All containers of Apptainer
-    /// have the same saved path, each in its own mount namespace.
+    /// Returns a working path to an attachment's network namespace, or the saved path if none is found. The saved path
+    /// alone is not enough: all Apptainer containers save the same path, each in its own mount namespace.
     pub fn path(&self, attachment: &Attachment) -> String {
         Some(self.locate(attachment).netns).filter(|path| !path.is_empty()).unwrap_or_else(|| attachment.netns.clone())
     }
@@ -109,7 +115,8 @@ impl Locator {
             is_in_use: netns_state != NetnsState::Deleted,
         };
 
-        // Without a result, ADD has not ended. What cannot be examined is neither changed nor removed.
+        // Stop here if the container is still starting, ADD has not saved a result yet, or the namespace is unreadable.
+        // The link then counts as foreign, so that callers leave it alone.
         let is_unreadable = matches!(saved, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
             return unexamined;
@@ -117,7 +124,8 @@ impl Locator {
         self.examine(attachment, saved.ok(), unexamined.clone()).unwrap_or(unexamined)
     }
 
-    /// `saved` is the namespace at the saved path.
+    /// Searches for an attachment's link, first on the host and then in the containers' namespaces, and updates
+    /// `endpoint`. `saved` is the namespace at the attachment's saved path.
     fn examine(
         &self,
         attachment: &Attachment,
@@ -146,6 +154,7 @@ impl Locator {
         Ok(hidden.unwrap_or_else(|| traces.without_link(saved.as_ref(), endpoint)))
     }
 
+    /// Updates `endpoint` from the host's end of its veth pair, whose peer identifies the container's namespace.
     fn examine_veth(
         &self,
         kernel: &mut Linux,
@@ -171,7 +180,8 @@ impl Locator {
         Ok(Endpoint { link: Some((Netns::Host, veth)), ..endpoint })
     }
 
-    /// Whether something keeps the namespace with this id. The kernel lists no links of one that it is deleting.
+    /// Whether the namespace with this nsid is still alive. A namespace that the kernel is deleting lists no links.
+    /// Returns true if the links cannot be listed.
     fn is_live(&self, kernel: &mut Linux, id: i32) -> bool {
         let list = || {
             let mut ids = HashSet::new();
@@ -184,21 +194,21 @@ impl Locator {
         self.live_ids.get_or_init(list).as_ref().is_none_or(|ids| ids.contains(&id))
     }
 
-    /// The path of the process whose namespace has this id.
+    /// Returns `/proc/PID/ns/net` of a process in the namespace with this nsid.
     fn find_by_id(&self, id: Option<i32>) -> Option<&str> {
         let listed = self.namespaces().iter().find(|namespace| id.is_some() && namespace.id == id)?;
-        // The process may have ended since.
+        // Read the namespace again: the process may have exited since the list was cached.
         (Namespace::read(&listed.path)?.id == id).then_some(&listed.path)
     }
 
-    /// The endpoint that `find` recognises in the namespace of some process.
+    /// Calls `find` for the namespaces of all processes, and returns the first endpoint that it finds.
     fn search(&self, find: impl Fn(&Namespace) -> Option<Endpoint>) -> Option<Endpoint> {
         let listed = self.namespaces().iter().find(|namespace| find(namespace).is_some())?;
-        // DEL may have deleted the link since.
+        // Read the namespace again: DEL may have deleted the link since the list was cached.
         find(&Namespace::read(&listed.path)?)
     }
 
-    /// The namespaces of all processes, each with the path of the one that has the lowest id.
+    /// Returns the cached network namespaces of all processes. Each namespace is listed once, under its lowest PID.
     fn namespaces(&self) -> &[Namespace] {
         self.namespaces.get_or_init(|| {
             let names = file_names(Path::new("/proc")).unwrap_or_default();
@@ -214,6 +224,7 @@ impl Locator {
 }
 
 impl Endpoint {
+    /// Records that the container's namespace is deleted. Clears the path if it leads to another namespace by now.
     fn forget_netns(&mut self) {
         self.netns_state = NetnsState::Deleted;
         self.is_in_use = false;
@@ -223,9 +234,9 @@ impl Endpoint {
     }
 }
 
-/// The host's end of an attachment's veth pair.
+/// Finds the host's end of an attachment's veth pair.
 fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>, KernelError> {
-    // Results before CNI 0.3.0 list no interface.
+    // First try the name that cnm derives from the attachment, because results before CNI 0.3.0 list no interfaces.
     let own = attachment.owner().host_link();
     for name in [own.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != own)) {
         let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?;
@@ -237,33 +248,38 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
     Ok(None)
 }
 
-/// The names of the veths on the host in the result of cnm or of the reference plugins.
+/// Returns the host interfaces in an attachment's result whose names start with `veth`. Both cnm and the reference
+/// plugins name the host's end of a veth pair like that.
 pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
     let on_host = attachment.interfaces().filter(|(name, _, path)| path.is_empty() && name.starts_with("veth"));
     on_host.map(|(name, _, _)| name)
 }
 
+/// Decides whether a veth on the host belongs to this attachment, to another project's plugin, or is being removed or
+/// replaced.
 fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     let owner = attachment.owner();
     if veth.name != owner.host_link() && OwnerTag::read(&veth.alias) != Some(owner.tag()) {
         return LinkState::Foreign;
     }
 
-    // Each ADD chooses another MAC address, but so may an administrator.
+    // A changed MAC address suggests that a later ADD has recreated the veth. An administrator may also change the MAC
+    // address, so the IP addresses in the veth's alias must differ, too.
     let has_other_mac = attachment.interfaces().any(|(name, mac, _)| name == veth.name && mac != veth.mac);
     let has_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_later = has_other_mac && !has_addresses;
     if is_later || veth.group == leaving_group(&owner.network) { LinkState::Leaving } else { LinkState::Marked }
 }
 
-/// Whether a path names a network namespace by a process, whose id another one can get.
+/// Whether a namespace path is like `/proc/PID/ns/net`. Such a path is unreliable, because PIDs are reused.
 pub fn is_path_of_process(path: &str) -> bool {
     path.starts_with("/proc/")
 }
 
-/// Whether the runtime has not saved the path, or Docker is about to create the namespace.
+/// Whether a container may still be starting: its attachment has no namespace path, or Docker's deadline for the start
+/// has not passed.
 fn is_starting(attachment: &Attachment) -> bool {
-    // A later time is from before a boot with a clock that is behind.
+    // Ignore a deadline more than `START_TIMEOUT` ahead: it was saved before the clock jumped back, as after a reboot.
     let soon = unix_time() + 1..=unix_time() + START_TIMEOUT.as_secs();
     let until = attachment.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
     attachment.netns.is_empty() || until.is_some_and(|until| soon.contains(&until))

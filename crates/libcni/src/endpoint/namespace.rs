@@ -1,4 +1,4 @@
-//! The links of a network namespace.
+//! Reads a snapshot of a network namespace's links and addresses.
 
 use ipnet::IpNet;
 use linux::{Linux, Sandbox};
@@ -6,11 +6,11 @@ use model::{Kernel, KernelError, Link, Netns};
 
 use super::{Endpoint, LinkState, NetnsState};
 
-/// A network namespace that is not the host's.
+/// A snapshot of the links and addresses in a network namespace other than the host's.
 #[derive(Debug)]
 pub(super) struct Namespace {
     pub(super) path: String,
-    /// The id that the host has for it.
+    /// The namespace's id (nsid) as seen from the host, if one is assigned.
     pub(super) id: Option<i32>,
     pub(super) links: Vec<Link>,
     /// Each address with the index of its link.
@@ -22,14 +22,14 @@ impl Namespace {
         Self::of(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
     }
 
-    /// The sandbox of `kernel`.
+    /// Reads the sandbox that `kernel` has opened. `path` is that sandbox's path.
     pub(super) fn of(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
         let links = kernel.links(Netns::Sandbox, 0)?;
         let addresses = kernel.all_addresses(Netns::Sandbox)?;
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// An endpoint in it.
+    /// Returns an endpoint that is located in this namespace and is in use.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,

@@ -11,7 +11,7 @@ use crate::configuration::saved_plugin_kinds;
 /// What the saved attachment says about its link.
 pub(super) struct Traces<'a> {
     attachment: &'a Attachment,
-    /// The MAC address in the sandbox.
+    /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
     /// The network has a driver that always creates a link.
     needs_link: bool,
@@ -36,15 +36,18 @@ impl<'a> Traces<'a> {
         }
     }
 
-    /// The endpoint, if a namespace has a link with its mark.
+    /// Returns the endpoint if `namespace` contains a link with the attachment's mark.
     pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
-        // ADD gives the namespace an id. Without one, it may belong to a host in a container, like a node of kind.
+        // ADD assigns an nsid to every sandbox. A namespace without an nsid may belong to a nested host, like a kind
+        // node, whose links can have the same marks.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
 
-    /// The endpoint, if the namespace at the saved path has a link that looks like its link. A container can change its
-    /// name, its MAC address and its addresses, and another container can have each of them.
+    /// Searches the namespace at the saved path for a link that resembles the saved result.
+    ///
+    /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
+    /// container can reuse each of them. So the returned endpoint includes the link only if several attributes match.
     pub(super) fn find_unmarked(&self, kernel: &mut Linux, saved: &Namespace) -> Result<Option<Endpoint>, KernelError> {
         let is_named = !is_path_of_process(&saved.path);
         let mut similar = None;
@@ -76,8 +79,10 @@ impl<'a> Traces<'a> {
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
-    /// The endpoint, if a namespace to which the saved path does not lead may have the link: the container has moved
-    /// it, or the path is deleted or in the runtime's own mount namespace.
+    /// Searches for the attachment's link in a namespace to which the saved path does not lead.
+    ///
+    /// This is needed if the container has moved its link, or if the saved path is deleted or exists only in the
+    /// runtime's mount namespace.
     pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
         let path = &self.attachment.netns;
         let is_private = !is_path_of_process(path) && !path.contains("/run/");
@@ -91,9 +96,10 @@ impl<'a> Traces<'a> {
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
-    /// The endpoint if no link was found. `saved` is the namespace at the saved path.
+    /// Updates `endpoint` after the search has found no link. `saved` is the namespace at the saved path.
     pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
-        // The endpoint of another driver may be no link at all, like a device for DPDK.
+        // Report a missing link only if a link is expected. Another project's driver may create none, as for a DPDK
+        // device.
         let is_process = is_path_of_process(&self.attachment.netns);
         let is_described = self.mac.is_some() || self.attachment.ips().next().is_some();
         if !(is_described && (self.needs_link || self.had_veth || is_process)) {
@@ -101,7 +107,8 @@ impl<'a> Traces<'a> {
         }
 
         endpoint.link_state = LinkState::Missing;
-        // A link without an end on the host may be in a namespace of the container that has no process.
+        // A link like a macvlan leaves no trace on the host. It may still use its addresses in a nested namespace
+        // without a process, which the search cannot see.
         endpoint.is_in_use = !is_process && !self.had_veth;
         match saved.map(|saved| saved.links.iter().any(|link| link.name == self.attachment.ifname)) {
             Some(false) => {}
@@ -122,7 +129,8 @@ impl<'a> Traces<'a> {
         self.mac.is_some() && link.mac == self.mac
     }
 
-    /// An ipvlan or a VLAN has the MAC address of its parent, like all its siblings.
+    /// Whether a link has the saved MAC address, and that address identifies the link. It does not identify an ipvlan
+    /// or VLAN link, because these links share their parent's MAC address.
     fn has_own_mac(&self, link: &Link) -> bool {
         self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
     }

@@ -22,7 +22,7 @@ pub struct BandwidthLimit {
     pub rate: u64,
     /// The burst in bits.
     pub burst: u64,
-    /// The key of the burst, for messages.
+    /// `ingressBurst` or `egressBurst`, for error messages.
     pub burst_key: &'static str,
 }
 

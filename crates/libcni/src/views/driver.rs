@@ -68,7 +68,7 @@ impl<'a> DriverConf<'a> {
         matches!(self.0.get("vlan"), Ok(Some(_)))
     }
 
-    /// Whether the bridge exists independently of the network. Fails if `unmanaged` is no boolean.
+    /// Whether the bridge exists independently of the network. Fails if `unmanaged` is not a boolean.
     pub fn is_unmanaged(&self) -> Result<bool, Error> {
         self.0.flag("unmanaged")
     }
@@ -83,7 +83,7 @@ impl<'a> DriverConf<'a> {
         self.0.flag("isGateway").unwrap_or_default() || self.0.flag("isDefaultGateway").unwrap_or_default()
     }
 
-    /// Whether outgoing packets are masqueraded. Fails if `ipMasq` is no boolean.
+    /// Whether outgoing packets are masqueraded. Fails if `ipMasq` is not a boolean.
     pub fn masquerades(&self) -> Result<bool, Error> {
         self.0.flag("ipMasq")
     }
