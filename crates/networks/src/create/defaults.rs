@@ -39,28 +39,31 @@ type Condition = fn(&Choices, &OptionValues) -> bool;
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
-    (ENABLE_IPV4, |choices, _| choices.leaves_open(Family::V4)),
-    (ENABLE_IPV6, |choices, _| choices.leaves_open(Family::V6)),
+    (ENABLE_IPV4, |choices, _| choices.is_undecided(Family::V4)),
+    (ENABLE_IPV6, |choices, _| choices.is_undecided(Family::V6)),
     ("no_default_route", |choices, _| !choices.dhcp),
     ("metric", |choices, _| choices.has_default_route()),
-    ("ingress", |choices, options| !choices.internal && choices.key(options, "icc") != false),
+    ("ingress", |choices, options| !choices.internal && choices.driver_key(options, "icc") != false),
 ];
 
 impl Choices {
     /// Returns the value that `options` set for a key of the driver's plugin. Returns null if the key is not set, or an
     /// option is invalid; a later step reports invalid options.
-    fn key(&self, options: &OptionValues, key: &str) -> Value {
+    fn driver_key(&self, options: &OptionValues, key: &str) -> Value {
         options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
     }
 
     /// Whether the network masquerades one address family. `mode` is `gatewayModeIPv4` or `gatewayModeIPv6`.
     fn masquerades(&self, options: &OptionValues, mode: &str) -> bool {
-        !self.internal && !self.dhcp && self.key(options, "ipMasq") != false && self.key(options, mode) != "routed"
+        !self.internal
+            && !self.dhcp
+            && self.driver_key(options, "ipMasq") != false
+            && self.driver_key(options, mode) != "routed"
     }
 
     /// Whether a default option may enable or disable an address family: neither the user nor the choice of the IPAM
     /// plugin has decided that already.
-    fn leaves_open(&self, family: Family) -> bool {
+    fn is_undecided(&self, family: Family) -> bool {
         !self.dhcp && self.other_ipam.is_none() && self.families.get(family).is_none()
     }
 
@@ -110,8 +113,9 @@ impl Defaults {
     /// If the file is not valid.
     pub fn for_network(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
-        let is_local =
-            || store::read_networks(runtime).is_ok_and(|all| all.networks.iter().any(|one| one.name == name));
+        let is_local = || {
+            store::read_networks(runtime).is_ok_and(|stored| stored.networks.iter().any(|network| network.name == name))
+        };
         if driver == Driver::Overlay && !defaults.is_empty() && (definitions::find(name).is_some() || is_local()) {
             defaults.retain(|option, value| {
                 let applies = option == "encrypted" || may_differ_between_hosts(option);

@@ -95,11 +95,7 @@ fn create_with_defaults(
     {
         return Ok(overlay);
     }
-    checks::check_name_length(name)?;
-    if name == PREDEFINED {
-        let error = Error::config(format!("there cannot be a network {name}: in Docker, it means the network bridge"));
-        return Err(error.with_details("choose another name").into());
-    }
+    check_name_is_allowed(name)?;
 
     let conflist = build_conflist(runtime, &new, flags, &networks)?;
     let network = conflist.to_network(&runtime.config_dir)?;
@@ -118,16 +114,32 @@ fn create_with_defaults(
 
     store::conflist::write(&file, &conflist)?;
     let network = NetworkConfig { file, ..network };
-    definitions::define(&network);
-    if let Some(network) = remote_overlays::hiding(std::slice::from_ref(&network)).next() {
+    announce_to_cluster(runtime, &network);
+    Ok(network)
+}
+
+/// Fails if a new network's name is too long, or is reserved by Docker.
+fn check_name_is_allowed(name: &str) -> Result<(), Error> {
+    checks::check_name_length(name)?;
+    if name == PREDEFINED {
+        let error = Error::config(format!("there cannot be a network {name}: in Docker, it means the network bridge"));
+        return Err(error.with_details("choose another name"));
+    }
+    Ok(())
+}
+
+/// Advertises a new overlay to the cluster, and joins its ingress. Warns if another kind of network hides an overlay.
+fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
+    let name = &network.name;
+    definitions::define(network);
+    if let Some(network) = remote_overlays::hiding(std::slice::from_ref(network)).next() {
         runtime.warn(format!("network {name}: {}", remote_overlays::hiding_error(network)));
     }
-    if ingress::has_ingress(&network)
-        && let Err(error) = ingress::join(runtime, &network)
+    if ingress::has_ingress(network)
+        && let Err(error) = ingress::join(runtime, network)
     {
         runtime.warn(format!("this host publishes the ports of {name} only when it has a container: {error}"));
     }
-    Ok(network)
 }
 
 /// Builds the configuration of a new network. Its subnets do not overlap the existing `networks`.

@@ -18,8 +18,8 @@ use crate::store;
 /// Returns the cluster's overlays that are not among the `local` networks. The list is empty if the caller is not root,
 /// or `overlay-agent` is not running.
 pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    let shared = definitions::list();
-    let missing = shared.iter().filter(|network| local.iter().all(|other| other.name != network.name));
+    let overlays = definitions::list();
+    let missing = overlays.iter().filter(|network| local.iter().all(|other| other.name != network.name));
     let describe = |network: &OverlayDefinition| {
         let conflist = definitions::to_new_network(network).conflist().ok()?;
         conflist.to_network(&runtime.config_dir).ok()
@@ -38,9 +38,9 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
 
 /// Returns the `local` networks that hide an overlay of the cluster: they have the overlay's name, but another driver.
 pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
-    let shared = definitions::list();
-    let others = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
-    others.filter(move |network| shared.iter().any(|overlay| overlay.name == network.name))
+    let overlays = definitions::list();
+    let non_overlays = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
+    non_overlays.filter(move |network| overlays.iter().any(|overlay| overlay.name == network.name))
 }
 
 /// Returns the error for a local network that has the same name as an overlay of the cluster, but another driver.

@@ -73,7 +73,7 @@ impl CreateSettings {
 /// Checks that a key of `default-network-opts` names a network driver. The error suggests the right name.
 fn check_driver(name: &str) -> Result<(), Error> {
     let Err(expected) = parse_driver(name) else { return Ok(()) };
-    let advice = match DRIVERS.iter().find(|(of_podman, _)| *of_podman == name) {
+    let advice = match DRIVERS.iter().find(|(podman_name, _)| *podman_name == name) {
         Some((_, driver)) => format!("use {}: its options are also for podman's {name}", driver.name()),
         None => most_similar(name, &Driver::ALL.map(Driver::name))
             .map_or(expected, |other| format!("did you mean {other}?")),
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_options_are_texts_numbers_or_booleans() {
+    fn network_options_are_strings_numbers_or_booleans() {
         let settings = CreateSettings::parse(
             "[default-network-opts.bridge]\n\"com.docker.network.driver.mtu\" = 1400\nicc = false\nisolate = \"strict\"\n",
         );

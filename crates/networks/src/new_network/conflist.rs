@@ -40,7 +40,9 @@ impl NewNetwork {
         if self.dhcp {
             self.check_dhcp()?;
         }
-        if let (Driver::Plugin(plugin), true) = (self.driver, self.internal) {
+        if let Driver::Plugin(plugin) = self.driver
+            && self.internal
+        {
             return Err(Error::config(format!("--internal: a network of the plugin {plugin} cannot be isolated"))
                 .with_details("use the driver bridge; -o no_default_route only leaves out the default route")
                 .into());
@@ -53,10 +55,34 @@ impl NewNetwork {
             driver_plugin["dns"] = json!({"nameservers": self.dns_servers});
         }
         let mut plugins = vec![driver_plugin];
+        plugins.extend(self.chained_plugins(&options)?);
+
+        for plugin in &mut plugins {
+            let plugin_name = plugin["type"].as_str().unwrap_or_default();
+            let Some(keys) = options.other_plugins.get(plugin_name) else { continue };
+            for (key, value) in keys {
+                plugin[key] = value.clone();
+            }
+        }
+
+        let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
+        Ok(Conflist::new(json!({
+            "cniVersion": VERSION.as_str(),
+            "cniVersions": versions,
+            "name": self.name,
+            // podman 4 reads labels and options from these keys, so it can show them, too.
+            "args": {"podman_labels": self.labels, "podman_options": self.options},
+            "plugins": plugins,
+        })))
+    }
+
+    /// Returns the plugins that run after the driver, in the order of their calls.
+    fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
+        let mut plugins = Vec::new();
         if self.driver.has_ports() {
             let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
             if options.keys.get("ingress") == Some(&json!(true)) {
-                self.check_ingress(&options)?;
+                self.check_ingress(options)?;
                 portmap["ingress"] = json!(true);
             }
             plugins.push(portmap);
@@ -75,21 +101,7 @@ impl NewNetwork {
             }
             plugins.push(dnsname);
         }
-
-        for plugin in &mut plugins {
-            let keys = options.other_plugins.iter().find(|(kind, _)| plugin["type"] == **kind);
-            keys.into_iter().flat_map(|(_, keys)| keys).for_each(|(key, value)| plugin[key] = value.clone());
-        }
-
-        let versions: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
-        Ok(Conflist::new(json!({
-            "cniVersion": VERSION.as_str(),
-            "cniVersions": versions,
-            "name": self.name,
-            // podman 4 reads labels and options from these keys, so it can show them, too.
-            "args": {"podman_labels": self.labels, "podman_options": self.options},
-            "plugins": plugins,
-        })))
+        Ok(plugins)
     }
 
     /// Checks that the option `ingress` is not combined with `--internal` or `icc=false`. Both would block the packets

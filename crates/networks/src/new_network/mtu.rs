@@ -24,25 +24,25 @@ impl Conflist {
     /// Chooses the MTU of a bridge network that has no key `mtu`.
     pub fn choose_missing_mtu(&mut self) {
         if self.main_plugin()["mtu"].is_null() {
-            choose(self.main_plugin_mut());
+            choose_bridge_mtu(self.main_plugin_mut());
         }
     }
 
     /// Chooses the MTU of a bridge network whose `mtu` is 0, which podman's driver saves to postpone the choice.
     pub(crate) fn choose_postponed_mtu(&mut self) {
         if self.main_plugin()["mtu"] == 0 {
-            choose(self.main_plugin_mut());
+            choose_bridge_mtu(self.main_plugin_mut());
         }
     }
 }
 
 /// Gives the plugin `bridge` the MTU of the network's containers, or the uplink's MTU if there is no container.
-fn choose(plugin: &mut Value) {
+fn choose_bridge_mtu(plugin: &mut Value) {
     if kind_of(plugin) != PluginKind::Bridge {
         return;
     }
     let bridge = plugin["bridge"].as_str().unwrap_or_default().to_owned();
-    let find = |mut host: Linux| mtu_of_ports(&mut host, bridge).or_else(|| mtu_of_way_out(&mut host));
+    let find = |mut host: Linux| mtu_of_ports(&mut host, bridge).or_else(|| mtu_of_uplink(&mut host));
     match Linux::open(None).ok().and_then(find).filter(|mtu| *mtu != DEFAULT) {
         Some(mtu) => plugin["mtu"] = json!(mtu),
         None => drop(plugin.as_object_mut().and_then(|keys| keys.remove("mtu"))),
@@ -57,7 +57,7 @@ fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
 
 /// Returns the MTU of the host's route to the internet. It looks up an address instead of reading the default route,
 /// because a VPN may override the default route with more specific routes.
-fn mtu_of_way_out(host: &mut Linux) -> Option<u32> {
+fn mtu_of_uplink(host: &mut Linux) -> Option<u32> {
     let route = OUTSIDE.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
     let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;
     Some(if route.mtu == 0 { link.mtu } else { route.mtu })

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use self::DefaultValue::{Off, On, Word, ZeroBits};
 use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};
 use self::Setting::{
-    Bits, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, Of, ReadByCnm, Text, Unsupported,
+    Bits, Chained, Flag, HostPrefix, Isolate, List, Metric, NoDefaultRoute, Number, ReadByCnm, Text, Unsupported,
 };
 use super::description::Families;
 use super::driver::Driver;
@@ -37,7 +37,7 @@ enum Setting {
     /// A key whose value is a number of bits. The option may end with `k`, `M` or `G`.
     Bits(&'static str),
     /// A key of a chained plugin. The fields are the plugin's name, like `portmap`, and the key's setting.
-    Of(&'static str, &'static Setting),
+    Chained(&'static str, &'static Setting),
     /// An option that is not passed to a plugin. [`families`], [`Driver::with_mode`] or `cnm connect` reads it.
     ReadByCnm,
     /// Whether other networks reach only published ports.
@@ -56,7 +56,7 @@ impl Setting {
     const fn key(self) -> Option<&'static str> {
         match self {
             Flag(key) | Number(key) | Text(key) | List(key) | Bits(key) => Some(key),
-            Of(_, setting) => setting.key(),
+            Chained(_, setting) => setting.key(),
             _ => None,
         }
     }
@@ -104,8 +104,8 @@ pub(super) struct OptionSpec {
 impl OptionSpec {
     /// Whether a driver supports the option. Chained plugins' options work with every driver that can publish ports.
     fn is_for(&self, driver: Driver) -> bool {
-        let is_of_other_plugin = matches!(self.setting, Of(..)) && driver.has_ports();
-        self.drivers == ALL || self.drivers.contains(&driver) || is_of_other_plugin
+        let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.has_ports();
+        self.drivers == ALL || self.drivers.contains(&driver) || is_for_chained_plugin
     }
 }
 
@@ -128,13 +128,18 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
     option(ALL, &[INTERFACE_PREFIX], ReadByCnm, Host),
     option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4"), Host),
     option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6"), Host),
-    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Of("portmap", &Text("defaultHostIP")), Host),
+    option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Chained("portmap", &Text("defaultHostIP")), Host),
     option(BRIDGES, &["com.docker.network.bridge.trusted_host_interfaces"], List("trustedInterfaces"), Host),
-    option(BRIDGES, &["acceptPublishedPorts"], Of("firewall", &Flag("acceptPublishedPorts")), Host),
-    option(WITH_VETH, &["ingressRate"], Of("bandwidth", &Bits("ingressRate")), Cluster("ingressRate", ZeroBits)),
-    option(WITH_VETH, &["ingressBurst"], Of("bandwidth", &Bits("ingressBurst")), Cluster("ingressBurst", ZeroBits)),
-    option(WITH_VETH, &["egressRate"], Of("bandwidth", &Bits("egressRate")), Cluster("egressRate", ZeroBits)),
-    option(WITH_VETH, &["egressBurst"], Of("bandwidth", &Bits("egressBurst")), Cluster("egressBurst", ZeroBits)),
+    option(BRIDGES, &["acceptPublishedPorts"], Chained("firewall", &Flag("acceptPublishedPorts")), Host),
+    option(WITH_VETH, &["ingressRate"], Chained("bandwidth", &Bits("ingressRate")), Cluster("ingressRate", ZeroBits)),
+    option(
+        WITH_VETH,
+        &["ingressBurst"],
+        Chained("bandwidth", &Bits("ingressBurst")),
+        Cluster("ingressBurst", ZeroBits),
+    ),
+    option(WITH_VETH, &["egressRate"], Chained("bandwidth", &Bits("egressRate")), Cluster("egressRate", ZeroBits)),
+    option(WITH_VETH, &["egressBurst"], Chained("bandwidth", &Bits("egressBurst")), Cluster("egressBurst", ZeroBits)),
     option(BRIDGES, &["com.docker.network.bridge.name", "bridge"], Text("bridge"), Host),
     option(
         BRIDGES,
@@ -270,22 +275,26 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
         host_prefix: None,
     };
     for (name, value) in options {
-        let of_driver = OPTIONS.iter().filter(|option| option.is_for(driver));
-        let Some(option) = of_driver.clone().find(|option| option.names.contains(&name.as_str())) else {
+        let driver_options = OPTIONS.iter().filter(|option| option.is_for(driver));
+        let Some(option) = driver_options.clone().find(|option| option.names.contains(&name.as_str())) else {
             if let Driver::Plugin(_) = driver {
                 parsed.keys.insert(name.clone(), json_or_text(value));
                 continue;
             }
-            return Err(NetworkError::of_options(&[name], unknown_option(driver, name, of_driver)));
+            return Err(NetworkError::of_options(&[name], unknown_option(driver, name, driver_options)));
         };
 
         let context = |error: Error| invalid_value(name, value, error);
         match option.setting {
             Flag(_) | Number(_) | Text(_) | List(_) | Bits(_) => {
-                parsed.keys.extend(key_of(option.setting, value).map_err(context)?);
+                parsed.keys.extend(to_plugin_key(option.setting, value).map_err(context)?);
             }
-            Of(plugin, setting) => {
-                parsed.other_plugins.entry(plugin).or_default().extend(key_of(*setting, value).map_err(context)?);
+            Chained(plugin, setting) => {
+                parsed
+                    .other_plugins
+                    .entry(plugin)
+                    .or_default()
+                    .extend(to_plugin_key(*setting, value).map_err(context)?);
             }
             ReadByCnm => {
                 driver.with_mode(options)?;
@@ -339,7 +348,7 @@ fn add_bursts(limits: &mut Map<String, Value>) {
 
 /// Converts an option's value to a plugin's configuration key and JSON value. Returns `None` if the setting does not
 /// map directly to a key.
-fn key_of(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
+fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
     let (key, value) = match setting {
         Flag(key) => (key, json!(flag(value)?)),
         Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),

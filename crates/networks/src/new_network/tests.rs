@@ -148,7 +148,7 @@ fn an_overlay_can_be_encrypted() {
 }
 
 #[test]
-fn default_options_do_not_replace_those_of_the_user() {
+fn default_options_do_not_replace_the_users_options() {
     let map = |options: &[(&str, &str)]| -> BTreeMap<String, String> {
         options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     };

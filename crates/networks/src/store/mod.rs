@@ -40,12 +40,12 @@ pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
 /// same name.
 pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
     let mut content = read_directory(&runtime.config_dir)?;
-    let files = content.networks.len();
+    let cni_network_count = content.networks.len();
     podman::add_networks(&mut content, &runtime.config_dir);
     docker::add_networks(&mut content, &runtime.config_dir);
 
     let mut hidden = Vec::new();
-    for network in content.networks.split_off(files) {
+    for network in content.networks.split_off(cni_network_count) {
         let is_hidden = content.networks.iter().any(|other| other.name == network.name);
         if is_hidden { hidden.push(network) } else { content.networks.push(network) }
     }

@@ -35,7 +35,7 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
 /// networks, and by Docker's overlays whose names are not known yet.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
-    for network in networks.iter().chain(&in_directories(directory)) {
+    for network in networks.iter().chain(&read_subdirectories(directory)) {
         for subnet in network.ip_subnets() {
             used.push(UsedSubnet { subnet, user: format!("subnet {subnet} of network {}", network.name) });
         }
@@ -59,7 +59,7 @@ pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubn
 }
 
 /// Reads the networks in the subdirectories of `directory`. nerdctl has a subdirectory for each containerd namespace.
-fn in_directories(directory: &Path) -> Vec<NetworkConfig> {
+fn read_subdirectories(directory: &Path) -> Vec<NetworkConfig> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     let directories = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
     directories.filter_map(|directory| read_directory(&directory).ok()).flat_map(|content| content.networks).collect()

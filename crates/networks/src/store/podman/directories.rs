@@ -12,8 +12,11 @@ const NETWORKS: &str = "/etc/containers/networks";
 
 /// Returns podman's network directories: the user's (except for root), and root's (except inside rootless podman).
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
-    let of_root = (!is_rootless_podman()).then(|| PathBuf::from(NETWORKS));
-    users_directory().into_iter().chain(of_root).collect()
+    let mut directories = Vec::from_iter(users_directory());
+    if !is_rootless_podman() {
+        directories.push(PathBuf::from(NETWORKS));
+    }
+    directories
 }
 
 /// Where rootless podman saves the user's networks. `None` for root.

@@ -171,7 +171,7 @@ impl Subnet {
 /// If the network is not valid.
 pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist, Error> {
     let mut new = network.to_new_network(driver);
-    let chosen = new.options.clone();
+    let user_options = new.options.clone();
     new.options.entry("metric".to_owned()).or_insert_with(|| default_metric(driver).to_string());
     if driver == Driver::Overlay {
         // Drop the gateway that podman fills in: in an overlay, each host has its own gateway address.
@@ -179,7 +179,7 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
     }
 
     let mut conflist = new.conflist()?;
-    conflist.mark_created_by_podman(&network.id, &chosen);
+    conflist.mark_created_by_podman(&network.id, &user_options);
     // COMPAT(0.1.0-beta): networks created by that version have no key `mtu`. They keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
