@@ -55,8 +55,15 @@ impl Batch {
 /// refuses [`BATCH_ARGUMENT`], as cnm's plugins up to 0.1.0 do.
 fn start(program: &Path) -> Option<Coprocess> {
     let mut magic = [0; 4];
-    File::open(program).and_then(|mut file| file.read_exact(&mut magic)).ok().filter(|()| magic == *b"\x7fELF")?;
+    File::open(program).ok()?.read_exact(&mut magic).ok()?;
+    if magic != *b"\x7fELF" {
+        return None;
+    }
+
     let call = Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) };
     let probe = system::process::run(&call).ok()?;
-    probe.status.success().then(|| Coprocess::start(&call).ok())?
+    if !probe.status.success() {
+        return None;
+    }
+    Coprocess::start(&call).ok()
 }

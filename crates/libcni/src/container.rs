@@ -49,8 +49,8 @@ pub fn name_or_sandbox(attachment: &Attachment) -> String {
 /// The name or id of an attachment's container, and the interface: `web (eth0)`.
 pub fn describe(attachment: &Attachment) -> String {
     let path = short_name(&attachment.netns);
-    let other = if path.contains('/') { &attachment.container_id } else { path };
-    format!("{} ({})", unique_name(attachment).as_deref().unwrap_or(other), attachment.ifname)
+    let fallback_name = if path.contains('/') { &attachment.container_id } else { path };
+    format!("{} ({})", unique_name(attachment).as_deref().unwrap_or(fallback_name), attachment.ifname)
 }
 
 /// The MAC address of an attachment's interface, if its result has it.

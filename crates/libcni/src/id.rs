@@ -14,7 +14,8 @@ const MIN_PREFIX: usize = 4;
 /// characters; any other id, like `default-web`, needs 12.
 pub fn is_prefix_of(argument: &str, id: &str) -> bool {
     let is_hash = is_uuid(id) || id.bytes().all(|byte| byte.is_ascii_hexdigit());
-    argument.len() >= if is_hash { MIN_PREFIX } else { SHORT_ID } && id.starts_with(argument)
+    let min_length = if is_hash { MIN_PREFIX } else { SHORT_ID };
+    argument.len() >= min_length && id.starts_with(argument)
 }
 
 /// Whether an id is a UUID, like the id of a Nomad allocation.

@@ -22,17 +22,17 @@ pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl F
 
     let queue = Mutex::new(progress::count("container", containers.iter().enumerate()));
     let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work_off = |runtime: Runtime| -> Vec<(usize, R)> {
+    let drain_queue = |runtime: Runtime| -> Vec<(usize, R)> {
         std::iter::from_fn(next).map(|(index, container)| (index, work(&runtime, container))).collect()
     };
 
     let mut results = thread::scope(|scope| {
         // If a thread cannot be started, the others do its work.
-        let start = |_| thread::Builder::new().spawn_scoped(scope, || work_off(runtime.with_own_batch())).ok();
-        let others: Vec<_> = (1..threads).filter_map(start).collect();
-        let mut results = work_off(runtime.batched());
-        for other in others {
-            results.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let start = |_| thread::Builder::new().spawn_scoped(scope, || drain_queue(runtime.with_own_batch())).ok();
+        let workers: Vec<_> = (1..threads).filter_map(start).collect();
+        let mut results = drain_queue(runtime.batched());
+        for worker in workers {
+            results.extend(worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         }
         results
     });

@@ -22,7 +22,7 @@ const LIBCNI_FILE: &str = concat!(
 );
 
 #[test]
-fn files_have_the_same_bytes_as_those_of_libcni() {
+fn files_have_the_same_bytes_as_libcni_writes() {
     assert_eq!(String::from_utf8(attachment().to_bytes().unwrap()).unwrap(), LIBCNI_FILE);
     assert_eq!(Attachment::from_bytes(LIBCNI_FILE.as_bytes()).unwrap(), attachment());
     assert_eq!(attachment().addresses(), ["10.0.0.9/24"]);

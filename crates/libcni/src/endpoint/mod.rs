@@ -95,7 +95,8 @@ impl Locator {
     /// Returns a working path to an attachment's network namespace, or the saved path if none is found. The saved path
     /// alone is not enough: all Apptainer containers save the same path, each in its own mount namespace.
     pub fn path(&self, attachment: &Attachment) -> String {
-        Some(self.locate(attachment).netns).filter(|path| !path.is_empty()).unwrap_or_else(|| attachment.netns.clone())
+        let path = self.locate(attachment).netns;
+        if path.is_empty() { attachment.netns.clone() } else { path }
     }
 
     /// Finds the endpoint of an attachment.
@@ -142,16 +143,23 @@ impl Locator {
         }
 
         let saved = kernel.has_sandbox().then(|| Namespace::of(&attachment.netns, kernel)).transpose()?;
-        let find_marked = |namespace: &Namespace| traces.find_marked(namespace);
-        let marked = || saved.as_ref().and_then(find_marked).or_else(|| self.search(find_marked));
-        if let Some(found) = (!traces.had_veth).then(marked).flatten() {
-            return Ok(found);
+        if !traces.had_veth {
+            let in_saved_netns = saved.as_ref().and_then(|namespace| traces.find_marked(namespace));
+            if let Some(marked) = in_saved_netns.or_else(|| self.search(|namespace| traces.find_marked(namespace))) {
+                return Ok(marked);
+            }
         }
-        if let Some(found) = saved.as_ref().map_or(Ok(None), |saved| traces.find_unmarked(kernel, saved))? {
-            return Ok(found);
+        if let Some(namespace) = &saved
+            && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
+        {
+            return Ok(unmarked);
         }
-        let hidden = (!traces.had_veth).then(|| self.search(|namespace| traces.find_hidden(namespace))).flatten();
-        Ok(hidden.unwrap_or_else(|| traces.without_link(saved.as_ref(), endpoint)))
+        if !traces.had_veth
+            && let Some(hidden) = self.search(|namespace| traces.find_hidden(namespace))
+        {
+            return Ok(hidden);
+        }
+        Ok(traces.without_link(saved.as_ref(), endpoint))
     }
 
     /// Updates `endpoint` from the host's end of its veth pair, whose peer identifies the container's namespace.
@@ -166,7 +174,9 @@ impl Locator {
         endpoint.link_state = state_of_veth(&veth, attachment);
         endpoint.netns_id = id;
         endpoint.is_in_use = true;
-        if !(kernel.has_sandbox() && id.is_some() && kernel.sandbox_id()? == id) {
+
+        let is_peer_at_saved_path = kernel.has_sandbox() && id.is_some() && kernel.sandbox_id()? == id;
+        if !is_peer_at_saved_path {
             if let Some(path) = self.find_by_id(id) {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
@@ -237,10 +247,12 @@ impl Endpoint {
 /// Finds the host's end of an attachment's veth pair.
 fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>, KernelError> {
     // First try the name that cnm derives from the attachment, because results before CNI 0.3.0 list no interfaces.
-    let own = attachment.owner().host_link();
-    for name in [own.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != own)) {
+    let cnm_name = attachment.owner().host_link();
+    for name in [cnm_name.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != cnm_name)) {
         let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?;
-        if link.as_ref().is_some_and(|link| link.kind == LinkKind::Veth && (name == own || link.parent_netns.is_some()))
+        if link
+            .as_ref()
+            .is_some_and(|link| link.kind == LinkKind::Veth && (name == cnm_name || link.parent_netns.is_some()))
         {
             return Ok(link);
         }
@@ -266,9 +278,13 @@ fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     // A changed MAC address suggests that a later ADD has recreated the veth. An administrator may also change the MAC
     // address, so the IP addresses in the veth's alias must differ, too.
     let has_other_mac = attachment.interfaces().any(|(name, mac, _)| name == veth.name && mac != veth.mac);
-    let has_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
-    let is_later = has_other_mac && !has_addresses;
-    if is_later || veth.group == leaving_group(&owner.network) { LinkState::Leaving } else { LinkState::Marked }
+    let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
+    let is_from_later_add = has_other_mac && !has_same_addresses;
+    if is_from_later_add || veth.group == leaving_group(&owner.network) {
+        LinkState::Leaving
+    } else {
+        LinkState::Marked
+    }
 }
 
 /// Whether a namespace path is like `/proc/PID/ns/net`. Such a path is unreliable, because PIDs are reused.

@@ -25,8 +25,8 @@ impl<'a> Traces<'a> {
     pub(super) fn of(attachment: &'a Attachment) -> Self {
         let kinds = saved_plugin_kinds(&attachment.config);
         let needs_link = kinds.iter().any(|kind| kind.always_creates_link());
-        let inner = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
-        let mac = inner.and_then(|(_, mac, _)| mac).filter(|mac| mac.is_assignable());
+        let interface = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
+        let mac = interface.and_then(|(_, mac, _)| mac).filter(|mac| mac.is_assignable());
         Self {
             attachment,
             mac,
@@ -49,13 +49,13 @@ impl<'a> Traces<'a> {
     /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
     /// container can reuse each of them. So the returned endpoint includes the link only if several attributes match.
     pub(super) fn find_unmarked(&self, kernel: &mut Linux, saved: &Namespace) -> Result<Option<Endpoint>, KernelError> {
-        let is_named = !is_path_of_process(&saved.path);
+        let is_named_netns = !is_path_of_process(&saved.path);
         let mut similar = None;
         for link in &saved.links {
             let has_address = self.has_address(saved, link);
-            let has_mac_and_name = self.has_mac(link) && is_named && link.name == self.attachment.ifname;
-            let is_likely = has_address || self.has_own_mac(link);
-            if !(is_likely || has_mac_and_name) || self.is_of_other(kernel, link, saved.id)? {
+            let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.attachment.ifname;
+            let is_likely = has_address || self.has_identifying_mac(link);
+            if !(is_likely || has_mac_and_name) || self.has_other_owner(kernel, link, saved.id)? {
                 continue;
             }
 
@@ -63,7 +63,7 @@ impl<'a> Traces<'a> {
             if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
-            let netns = if is_named && is_likely { saved.path.clone() } else { String::new() };
+            let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
         Ok(similar)
@@ -71,11 +71,11 @@ impl<'a> Traces<'a> {
 
     /// Whether a link in the sandbox `id`, or its veth peer, has another attachment's mark. With Multus such a mark
     /// proves nothing, because Multus calls cnm with another network name.
-    fn is_of_other(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
-        let outer =
+    fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
+        let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
-        let outer = outer.filter(|outer| outer.parent == link.index && outer.parent_netns == id);
-        let link = outer.as_ref().unwrap_or(link);
+        let host_end = host_end.filter(|host_end| host_end.parent == link.index && host_end.parent_netns == id);
+        let link = host_end.as_ref().unwrap_or(link);
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
@@ -85,13 +85,13 @@ impl<'a> Traces<'a> {
     /// runtime's mount namespace.
     pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
         let path = &self.attachment.netns;
-        let is_private = !is_path_of_process(path) && !path.contains("/run/");
-        let may_be_it = |link: &&Link| match OwnerTag::read(&link.alias) {
+        let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
+        let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
             Some(_) if self.needs_link => false,
-            _ => self.has_address(namespace, link) || (is_private && self.has_own_mac(link)),
+            _ => self.has_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
-        namespace.links.iter().filter(|link| self.has_mac(link)).find(may_be_it)?;
+        namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
         // DEL gets no path, because the link may belong to a newer container with the same addresses.
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
@@ -100,23 +100,28 @@ impl<'a> Traces<'a> {
     pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
         // Report a missing link only if a link is expected. Another project's driver may create none, as for a DPDK
         // device.
-        let is_process = is_path_of_process(&self.attachment.netns);
+        let is_process_path = is_path_of_process(&self.attachment.netns);
         let is_described = self.mac.is_some() || self.attachment.ips().next().is_some();
-        if !(is_described && (self.needs_link || self.had_veth || is_process)) {
+        if !(is_described && (self.needs_link || self.had_veth || is_process_path)) {
             return endpoint;
         }
 
         endpoint.link_state = LinkState::Missing;
         // A link like a macvlan leaves no trace on the host. It may still use its addresses in a nested namespace
         // without a process, which the search cannot see.
-        endpoint.is_in_use = !is_process && !self.had_veth;
-        match saved.map(|saved| saved.links.iter().any(|link| link.name == self.attachment.ifname)) {
-            Some(false) => {}
-            Some(true) if !is_process => {
-                endpoint.netns = String::new();
-                endpoint.is_in_use = false;
-            }
-            Some(true) | None => endpoint.forget_netns(),
+        endpoint.is_in_use = !is_process_path && !self.had_veth;
+        let Some(saved) = saved else {
+            endpoint.forget_netns();
+            return endpoint;
+        };
+
+        // If an unrelated link has the interface's name, DEL must not get the path, because it would delete that link.
+        let is_ifname_reused = saved.links.iter().any(|link| link.name == self.attachment.ifname);
+        if is_ifname_reused && is_process_path {
+            endpoint.forget_netns();
+        } else if is_ifname_reused {
+            endpoint.netns = String::new();
+            endpoint.is_in_use = false;
         }
         endpoint
     }
@@ -131,12 +136,12 @@ impl<'a> Traces<'a> {
 
     /// Whether a link has the saved MAC address, and that address identifies the link. It does not identify an ipvlan
     /// or VLAN link, because these links share their parent's MAC address.
-    fn has_own_mac(&self, link: &Link) -> bool {
+    fn has_identifying_mac(&self, link: &Link) -> bool {
         self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
     }
 
     fn has_address(&self, namespace: &Namespace, link: &Link) -> bool {
-        let mut of_link = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
-        of_link.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))
+        let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
+        link_addresses.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))
     }
 }
