@@ -116,7 +116,7 @@ impl Runtime {
         }
 
         let mut advice = format!(
-            "run `cnm install`, add the directory of cnm's plugins to CNI_PATH, or do without the keys in network {}",
+            "run `cnm install`, add the directory of cnm's plugins to CNI_PATH, or remove these keys from network {}",
             network.name
         );
         if network.file.is_file() {

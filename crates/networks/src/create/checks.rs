@@ -158,7 +158,9 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     if let Some(subnet) = subnet
         && !driver.has_ports()
     {
-        runtime.note(format!("containers get addresses of {subnet}; use --subnet for those of the parent's network"));
+        runtime.note(format!(
+            "containers get addresses of {subnet}; use --subnet for addresses in the parent interface's LAN"
+        ));
     }
     subnet.ok_or_else(|| {
         Error::config(format!("there is no free subnet in the address pools ({})", pools.names())).with_details(

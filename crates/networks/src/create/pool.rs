@@ -59,8 +59,11 @@ impl Pool {
     /// Checks that subnets with the prefix length `size` fit into the pool, and have at least four addresses.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let Self { base, size } = self;
-        if *size < base.prefix_len() || *size > base.max_prefix_len() - 2 {
-            let msg = format!("size = {size} is not between the prefix lengths of {base} and of the smallest subnet");
+        let shortest = base.prefix_len();
+        let longest = base.max_prefix_len() - 2;
+        if *size < shortest || *size > longest {
+            let msg =
+                format!("size = {size} is not between {shortest} and {longest}, the prefix lengths that fit {base}");
             return Err(Error::config(msg));
         }
         Ok(())

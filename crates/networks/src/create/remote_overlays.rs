@@ -99,5 +99,5 @@ pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), 
         ..CreateOptions::default()
     };
     let created = create(runtime, new, &flags).map(drop);
-    created.map_err(|error| error.context(format!("cannot create the network {} of other hosts here", network.name)))
+    created.map_err(|error| error.context(format!("cannot create the cluster's overlay {} on this host", network.name)))
 }

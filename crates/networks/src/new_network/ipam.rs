@@ -37,7 +37,7 @@ impl NewNetwork {
             let subnets: Vec<String> = self.subnets.iter().map(|new| new.subnet.to_string()).collect();
             let msg =
                 format!("option hostPrefix={prefix}: {} cannot have host subnets of this size", subnets.join(", "));
-            let advice = "choose a longer prefix than that of the subnet, and leave out --ip-range";
+            let advice = "choose a longer prefix than the subnet's prefix, and leave out --ip-range";
             return Err(NetworkError::of_options(&["hostPrefix"], Error::config(msg).with_details(advice)));
         }
 
@@ -115,7 +115,7 @@ pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError>
     if !options.default_route {
         let error =
             Error::config("option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server")
-                .with_details("give them a high metric, so that another network is the gateway: -o metric=1000");
+                .with_details("to prefer another network's default route, set a high metric: -o metric=1000");
         return Err(NetworkError::of_options(&["no_default_route"], error));
     }
     let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
@@ -155,8 +155,9 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
     let routes = complete_default_routes(driver, ipam);
     let Some(metric) = metric else { return Ok(()) };
     if routes.is_empty() {
-        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route")
-            .with_details("add one, if the plugin has this key: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'"));
+        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route").with_details(
+            "add a default route, if the plugin supports `routes`: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'",
+        ));
     }
     routes.into_iter().for_each(|route| route["priority"] = json!(metric));
     Ok(())
@@ -192,7 +193,10 @@ impl NewNetwork {
             }
 
             if !ipam[AUX_ADDRESSES][name].is_null() {
-                return refuse(&format!("has the name {name}, like another one"), "give each address its own name");
+                return refuse(
+                    &format!("has the name {name}, which another address already has"),
+                    "give each address its own name",
+                );
             }
             ipam[AUX_ADDRESSES][name] = json!(address);
         }
@@ -240,7 +244,7 @@ impl Conflist {
     pub(crate) fn add_ipam_options(&mut self, driver: &IpamDriver, options: &[(String, String)]) -> Result<(), Error> {
         if !self.has_ipam() && !options.is_empty() {
             return Err(Error::config("--ipam-opt: containers of this network have no addresses")
-                .with_details("leave out --ipam-opt, or --ipam-driver none"));
+                .with_details("leave out either --ipam-opt or --ipam-driver none"));
         }
 
         for (key, value) in options {

@@ -38,7 +38,7 @@ impl Conflist {
             let refuse = |why: &str, advice: &str| Err(Error::config(format!("--route: {why}")).with_details(advice));
             let Some(gateway) = gateway else {
                 if metric.is_some() {
-                    let advice = format!("leave it out: the route is behind all others to {destination}");
+                    let advice = format!("leave out the metric: every other route to {destination} takes precedence");
                     return refuse("a route without a gateway has no metric", &advice);
                 }
                 for tuning in self.plugins_mut(PluginKind::Tuning) {
@@ -50,7 +50,7 @@ impl Conflist {
             let ipam = &mut self.main_plugin_mut()["ipam"];
             if ipam.is_null() {
                 let why = "containers of this network have no addresses, so they cannot have routes";
-                return refuse(why, "leave out --route, or --ipam-driver none");
+                return refuse(why, "leave out either --route or --ipam-driver none");
             }
             if kind_of(ipam) == PluginKind::Dhcp {
                 return refuse("with --ipam-driver dhcp, the routes are those of the DHCP server", "leave out --route");

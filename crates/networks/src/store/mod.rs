@@ -96,7 +96,8 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
         return Err(Error::config(msg).with_details(advice));
     }
     if runtime.cache.has_attachment_to(argument) {
-        let advice = "containers are connected to it; if its file is in another directory, set NETCONFPATH to that";
+        let advice =
+            "containers are connected to it; if its file is in another directory, set NETCONFPATH to that directory";
         return Err(Error::config(msg).with_details(advice));
     }
     if let Some(engine) = engine_containers::engine_command(argument) {

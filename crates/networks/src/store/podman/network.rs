@@ -70,7 +70,7 @@ impl PodmanRoute {
         }
         if gateway.is_none() {
             return Err(Error::config(format!("--route {destination}: the route has no gateway")).with_details(
-                format!("name one, or one of these types: {}", Route::TYPES_WITHOUT_GATEWAY.join(", ")),
+                format!("add a gateway, or one of these types: {}", Route::TYPES_WITHOUT_GATEWAY.join(", ")),
             ));
         }
         Ok(Route { destination, gateway, metric: metric.or(Some(default_metric)) })
