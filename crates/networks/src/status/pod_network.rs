@@ -22,10 +22,10 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         findings.note(SUBJECT, Ok(()));
     } else if networks.iter().any(has_pod_routes) {
         let (severity, effect) = match pod_routes::has_tunnel() {
-            Ok(false) => (Severity::Error, "has no routes to the others"),
+            Ok(false) => (Severity::Error, "has no routes to the other nodes"),
             _ => (Severity::Warning, "does not update its routes when other nodes change"),
         };
-        let msg = format!("the pod of cnm does not run, so this node {effect}");
+        let msg = format!("cnm's pod is not running, so this node {effect}");
         let advice = "see `kubectl --namespace cnm get pod --output wide`";
         findings.add(in_pod_network(Problem::new(severity, msg, advice)));
         findings.not_examined.push(SUBJECT.into());

@@ -251,10 +251,10 @@ fn cnm_keeps_the_routes_until_the_network_is_removed() {
         machine.host.run(&format!("{cnm} {command}"));
         machine.assert_settled();
     }
-    assert!(machine.host.run(&format!("{cnm} status")).contains("the pod of cnm does not run"));
+    assert!(machine.host.run(&format!("{cnm} status")).contains("cnm's pod is not running"));
     machine.host.run("ip link delete vxpods");
     let status = machine.host.try_run(&format!("{cnm} status")).text();
-    assert!(status.contains("has no routes to the others"), "{status}");
+    assert!(status.contains("has no routes to the other nodes"), "{status}");
     machine.synchronize();
 
     machine.host.run(&format!("{cnm} network rm --force cluster-pods"));
