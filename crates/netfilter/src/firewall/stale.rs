@@ -83,7 +83,7 @@ impl HostFirewall {
     ) -> Result<Vec<String>, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(Vec::new()) };
         let stale = owners::find_contradicting(&nft.shared_elements(&CHAIN_OWNERS)?, owner, intents);
-        let chains = stale.iter().filter_map(|rule_owner| rule_owner.target());
+        let chains = stale.iter().filter_map(|chain_owner| chain_owner.target());
         Ok(chains.map(|chain| format!("chain {chain} is from an earlier configuration of the network")).collect())
     }
 
@@ -95,7 +95,7 @@ impl HostFirewall {
         if !stale.is_empty() {
             ruleset::delete_owner_elements(
                 nft,
-                &|rule_owner| stale.contains(rule_owner),
+                &|chain_owner| stale.contains(chain_owner),
                 &delete_accepts(&owner.network),
             )?;
         }
