@@ -362,6 +362,15 @@ mod tests {
     }
 
     #[test]
+    fn a_seed_named_cnm1_is_not_mistaken_for_a_join_token() {
+        for seeds in ["['cnm1', 'cnm2']", "'cnm1,cnm2'"] {
+            let config = Config::parse(&format!("insecure = true\nseeds = {seeds}")).unwrap();
+            assert_eq!(config.seeds, ["cnm1", "cnm2"], "{seeds}");
+            assert_eq!(config.mistakes, Vec::<String>::new(), "{seeds}");
+        }
+    }
+
+    #[test]
     fn an_empty_file_is_refused_with_the_commands_that_write_it() {
         for text in ["", "\n# key = ''\n"] {
             assert!(error(text).contains("has no settings. Delete it, and run `cnm cluster init`"));
