@@ -94,8 +94,8 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // Without the key `internal`, `dnsname` guesses its value from the default route. So set the key whenever
-            // the network may lack a default route.
+            // Without the key `internal`, `dnsname` may treat a network without a route to its gateway as internal. So
+            // set the key whenever the network may lack a default route.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
