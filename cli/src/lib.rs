@@ -142,6 +142,10 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             require_root()?;
             visit_all(runtime, |runtime| status::of_host(runtime, style))
         }
+        NetworkCommand::Trace(arguments) => {
+            require_root()?;
+            visit_all(runtime, |runtime| commands::trace::trace(runtime, arguments, style))
+        }
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;

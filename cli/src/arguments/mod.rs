@@ -10,6 +10,7 @@ mod maintenance;
 mod parsers;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -28,6 +29,7 @@ pub(crate) use cluster::ClusterCommand;
 pub(crate) use create::CreateArguments;
 pub(crate) use listing::{GraphArguments, InspectArguments, ListArguments};
 pub(crate) use maintenance::{InstallArguments, PruneArguments, RemoveArguments, RepairArguments, UninstallArguments};
+pub(crate) use trace::TraceArguments;
 
 /// The width of the help texts on wide terminals.
 const HELP_WIDTH: usize = 100;
@@ -179,7 +181,8 @@ pub(crate) enum NetworkCommand {
     /// Examine the host, or one network, and print each problem with its remedy
     ///
     /// Checks the daemons, whether each network accepts new containers, whether connected containers are intact, and
-    /// how the kernel routes their packets. Tests the round-trip time, VXLAN port and path MTU to each other host.
+    /// how the kernel routes their packets. Traces a connection from each network to the outside, and to published
+    /// ports; these probes stay inside the host. Tests the round-trip time, VXLAN port and path MTU to each other host.
     /// Lists what could not be examined. The exit status is 1 if a problem affects running or new containers. Warnings
     /// do not change the exit status.
     Status {
@@ -187,6 +190,12 @@ pub(crate) enum NetworkCommand {
         #[arg(add = ArgValueCandidates::new(candidates::networks))]
         network: Option<String>,
     },
+    /// Follow a connection through this host, and name what stops it
+    ///
+    /// Sends one probe packet, and reads from the kernel what happens to it and to its reply. The exit status is 0 only
+    /// if both get through. A probe from another machine is created on this host, so that machine is not involved.
+    #[command(after_help = trace::TRACE_HELP)]
+    Trace(TraceArguments),
     /// Remove unused networks, and everything that belongs to deleted containers
     ///
     /// Removes the interfaces, firewall rules and addresses of deleted containers, and the bridges of deleted networks.
@@ -234,6 +243,7 @@ impl NetworkCommand {
             | Self::Exists { .. }
             | Self::Check(_)
             | Self::Status { .. }
+            | Self::Trace(_)
             | Self::Prune(_)
             | Self::Update { .. }
             | Self::Reload { .. } => false,
@@ -244,7 +254,7 @@ impl NetworkCommand {
     /// that the command needs no containers.
     pub(crate) fn networks(&self) -> Option<&[String]> {
         Some(match self {
-            Self::Ls(_) => &[],
+            Self::Ls(_) | Self::Trace(_) => &[],
             Self::Inspect(arguments) => &arguments.networks,
             Self::Graph(arguments) => &arguments.networks,
             Self::Rm(arguments) => &arguments.networks,

@@ -11,5 +11,6 @@ pub(crate) mod prune;
 pub(crate) mod repair;
 pub(crate) mod sandbox;
 pub(crate) mod status;
+pub(crate) mod trace;
 pub(crate) mod uninstall;
 pub(crate) mod upgrade;

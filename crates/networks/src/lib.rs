@@ -17,6 +17,7 @@
 //! | [`remove`] | removes networks, prunes, uninstalls, and reverts to the reference plugins |
 //! | `held_ports` | which container has which port of the host |
 //! | [`cni_status`] | CNI's STATUS: whether containers can be connected to a network |
+//! | [`trace`] | `cnm trace`, and the probes of `cnm status` |
 //! | [`default_drop`] | which networks and published ports are blocked by firewalls that drop by default |
 //! | [`ingress`] | lets a host without a container take part in an overlay |
 //! | [`engines`] | overlays that several engines share, and copies of podman's overlays |
@@ -47,5 +48,6 @@ pub mod repair;
 pub mod status;
 pub mod store;
 pub mod text;
+pub mod trace;
 pub mod upgrade;
 pub mod watch;

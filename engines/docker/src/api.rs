@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cni::{Code, Error};
 use ipnet::IpNet;
+use networks::trace::{EngineContainer, processes_named};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -81,6 +82,7 @@ pub(crate) struct ContainerInfo {
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct State {
     pub(crate) running: bool,
+    pub(crate) pid: u32,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -119,6 +121,30 @@ pub(crate) fn network(id: &str, timeout: Duration) -> Result<Option<NetworkInfo>
 /// If Docker does not answer in time.
 pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<ContainerInfo>, Error> {
     get(&format!("/containers/{name}/json"), timeout)
+}
+
+/// Lists Docker's running containers. Returns none while dockerd is stopped, because a request would make systemd
+/// start it.
+///
+/// # Errors
+/// If Docker does not answer in time.
+pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Summary {
+        id: String,
+    }
+
+    let mut containers = Vec::new();
+    if processes_named("dockerd").is_empty() {
+        return Ok(containers);
+    }
+    for Summary { id } in get::<Vec<Summary>>("/containers/json", TIMEOUT)?.unwrap_or_default() {
+        if let Some(ContainerInfo { name, state, .. }) = container(&id, TIMEOUT)? {
+            containers.push(EngineContainer { id, name: name.trim_start_matches('/').to_owned(), pid: state.pid });
+        }
+    }
+    Ok(containers)
 }
 
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {

@@ -25,6 +25,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
+pub use api::running_containers;
 pub use clean_up::is_forgotten;
 use cni::{Code, Error};
 pub use container::{Containers, catch_up};

@@ -1,0 +1,40 @@
+//! The arguments of `trace`.
+
+use clap::{Args, value_parser};
+use clap_complete::ArgValueCandidates;
+use networks::trace::Target;
+
+use super::candidates;
+
+pub(super) const TRACE_HELP: &str = "\
+Examples:
+  cnm trace web db:5432              from one container to another, with TCP
+  cnm trace web 192.0.2.53:53/udp    from a container to another machine, with UDP
+  cnm trace 192.0.2.66 host:8080     from another machine to a published port
+  cnm trace host web --size 1500     a large ping";
+
+/// The arguments of `trace`.
+#[derive(Debug, Clone, PartialEq, Args)]
+pub(crate) struct TraceArguments {
+    /// The client: a container, a pod (also as NAMESPACE/POD), a sandbox, an IP address, or the word host
+    #[arg(add = ArgValueCandidates::new(candidates::sandboxes))]
+    pub(crate) from: String,
+    /// The server: like FROM, or a DNS name. With a port, the probe is TCP; with PORT/udp, UDP; without a port, a ping
+    #[arg(value_name = "TO[:PORT]", value_parser = Target::parse, add = ArgValueCandidates::new(candidates::sandboxes))]
+    pub(crate) to: Target,
+    /// Use IPv4. That is the default if both ends have it
+    #[arg(short = '4', long, conflicts_with = "ipv6")]
+    pub(crate) ipv4: bool,
+    /// Use IPv6
+    #[arg(short = '6', long)]
+    pub(crate) ipv6: bool,
+    /// The host's interface at which a packet from another machine arrives
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) interface: Option<String>,
+    /// The length of a ping or UDP packet, including its IP header. The packet is not fragmented
+    #[arg(short, long, value_name = "BYTES", value_parser = value_parser!(u16).range(1..=65000))]
+    pub(crate) size: Option<u16>,
+    /// Also print every firewall rule and policy that applies
+    #[arg(short, long)]
+    pub(crate) verbose: bool,
+}

@@ -1,0 +1,68 @@
+//! `cnm trace`: the way of one connection.
+
+use cni::Error;
+use libcni::runtime::Runtime;
+use model::Family;
+use networks::trace::{self, Continuation, TraceOptions};
+use packet_trace::{Cause, Protocol, Report, StepKind, Verdict};
+use serde_json::json;
+
+use crate::arguments::TraceArguments;
+use crate::output::{Output, Style, escape_control_characters};
+
+/// Executes `cnm trace`.
+pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) -> Result<Output, Error> {
+    let TraceArguments { from, to, ipv4, ipv6, interface, size, verbose } = arguments;
+    if size.is_some() && to.protocol == Protocol::Tcp {
+        return Err(Error::config("--size does not apply to TCP, whose first packet has no data")
+            .with_details("leave out the port to send a ping, or append /udp"));
+    }
+    let family = if ipv6 { Some(Family::V6) } else { ipv4.then_some(Family::V4) };
+    let options = TraceOptions { from, to, family, interface, size, lists_rules: verbose };
+
+    let of_docker = docker_driver::running_containers().unwrap_or_else(|error| {
+        runtime.warn(format!("Docker's containers are not traced: {error}"));
+        Vec::new()
+    });
+    let (report, continuation) = trace::trace(runtime, &options, of_docker)?;
+
+    let mut text = format_report(&report, style);
+    if let Some(Continuation { host, command }) = &continuation {
+        text += &format!("continue on {}: {command}\n", escape_control_characters(host));
+    }
+    let mut json = json!(report);
+    json["verdict"] = json!(report.verdict());
+    json["continue"] = json!(continuation);
+    Ok(Output::new(text, json).with_problems(report.cause.as_slice()))
+}
+
+fn format_report(report: &Report, style: Style) -> String {
+    let mut text = String::new();
+    for step in &report.steps {
+        let line = escape_control_characters(&step.text);
+        text += &match step.kind {
+            StepKind::Name | StepKind::Start => format!("{line}\n"),
+            StepKind::Rule => format!("    {}\n", style.dim(&line)),
+            _ => format!("  {line}\n"),
+        };
+    }
+
+    text += &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style));
+    for spot in &report.blind {
+        text += &format!("{} {}\n", style.dim("not traced:"), escape_control_characters(spot));
+    }
+    text
+}
+
+fn format_cause(cause: &Cause, style: Style) -> String {
+    let packet = if cause.is_for_reply { "REPLY " } else { "" };
+    let verdict = if cause.verdict() == Verdict::Unknown { "UNKNOWN" } else { "DROPPED" };
+    let separator = if cause.rule.is_some() { " by" } else { ":" };
+    let label = style.bold_red(&format!("{packet}{verdict}"));
+
+    let mut text = format!("{label}{separator} {}\n", escape_control_characters(&cause.text));
+    if let Some(advice) = &cause.advice {
+        text += &format!("remedy: {}\n", escape_control_characters(advice));
+    }
+    text
+}

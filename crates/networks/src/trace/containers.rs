@@ -1,0 +1,164 @@
+//! Finds the containers of this host, whichever runtime has started them and whoever has connected them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use cni::{Code, Error};
+use libcni::cache::Attachment;
+use libcni::container;
+use libcni::endpoint::{Locator, NetnsState};
+use libcni::id::is_prefix_of;
+use libcni::plugin_chain::network_of;
+use libcni::runtime::Runtime;
+use linux::named_netns;
+use packet_trace::{Container, Namespace, Source};
+use system::file::file_names;
+
+use crate::properties::is_internal;
+
+/// A running container as its engine describes it. It need not be in a CNI network.
+#[derive(Debug, Clone)]
+pub struct EngineContainer {
+    /// The container's id.
+    pub id: String,
+    /// The container's name.
+    pub name: String,
+    /// The id of the container's first process.
+    pub pid: u32,
+}
+
+impl EngineContainer {
+    fn netns(&self) -> String {
+        format!("/proc/{}/ns/net", self.pid)
+    }
+}
+
+/// The containers of this host.
+pub(super) struct Containers {
+    /// One entry for each network namespace.
+    pub(super) all: Vec<Container>,
+    attachments: Vec<Attachment>,
+    of_engines: Vec<EngineContainer>,
+}
+
+impl Containers {
+    /// Lists the containers with saved results, the containers that conmon runs, and the containers `of_engines`.
+    pub(super) fn list(runtime: &Runtime, mut of_engines: Vec<EngineContainer>) -> Result<Self, Error> {
+        let mut attachments = runtime.attachments()?;
+        attachments.retain(|attachment| !attachment.is_loopback());
+        of_engines.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
+
+        let locator = Locator::default();
+        let mut by_inode: BTreeMap<u64, Container> = BTreeMap::new();
+        for attachment in &attachments {
+            let endpoint = locator.locate(attachment);
+            let (NetnsState::Exists, Some(inode)) = (endpoint.netns_state, inode(&endpoint.netns)) else { continue };
+            let container = by_inode.entry(inode).or_insert_with(|| Container {
+                name: container::name_or_sandbox(attachment),
+                netns: endpoint.netns,
+                addresses: Vec::new(),
+                internal_network: Some(attachment.network.clone()),
+            });
+            container.addresses.extend(attachment.ips().filter(|address| !address.is_loopback()));
+            if !network_of(runtime, attachment).is_ok_and(|network| is_internal(&network)) {
+                container.internal_network = None;
+            }
+        }
+
+        // Skip the containers that have just ended, or that use the host's network.
+        for container in of_engines.iter().filter_map(|one| read_container(&one.name, one.netns()).ok()) {
+            let Some(inode) = inode(&container.netns) else { continue };
+            let known = by_inode.entry(inode).or_insert_with(|| container.clone());
+            for address in container.addresses {
+                if !known.addresses.contains(&address) {
+                    known.addresses.push(address);
+                    known.internal_network = None;
+                }
+            }
+        }
+        Ok(Self { all: by_inode.into_values().collect(), attachments, of_engines })
+    }
+
+    pub(super) fn with_address(&self, address: IpAddr) -> Option<&Container> {
+        self.all.iter().find(|container| container.addresses.contains(&address))
+    }
+
+    /// Finds a container, pod or sandbox by its name, id or path. A container in the host's network counts as the host.
+    pub(super) fn find(&mut self, argument: &str) -> Result<Option<Source>, Error> {
+        let Some(netns) = self.find_netns(argument)? else { return Ok(None) };
+        if inode(&netns) == inode("/proc/self/ns/net") {
+            return Ok(Some(Source::Host(None)));
+        }
+        if let Some(known) = self.all.iter().find(|container| inode(&container.netns) == inode(&netns)) {
+            return Ok(Some(Source::Container(known.clone(), None)));
+        }
+        let container = read_container(argument, netns)?;
+        self.all.push(container.clone());
+        Ok(Some(Source::Container(container, None)))
+    }
+
+    fn find_netns(&self, argument: &str) -> Result<Option<String>, Error> {
+        if argument.starts_with(['/', '.']) {
+            return Ok(Some(argument.to_owned()));
+        }
+        let sandbox = named_netns::path(argument);
+        if named_netns::is_valid_name(argument) && sandbox.exists() {
+            return Ok(Some(sandbox.to_string_lossy().into_owned()));
+        }
+        if let Some(container) = self.of_engines.iter().find(|container| container.name == argument) {
+            return Ok(Some(container.netns()));
+        }
+
+        let mut attachments = self.attachments.clone();
+        let mut name = argument;
+        if let Some((namespace, pod)) = argument.split_once('/') {
+            attachments.retain(|attachment| attachment.args.contains(&("K8S_POD_NAMESPACE".into(), namespace.into())));
+            name = pod;
+        }
+        let Some(attachment) = container::find(&attachments, name)? else {
+            return Ok(self.of_engines.iter().find(|one| is_prefix_of(argument, &one.id)).map(EngineContainer::netns));
+        };
+        let endpoint = Locator::default().locate(attachment);
+        if endpoint.netns_state != NetnsState::Exists {
+            let msg = format!("container {argument} is not running, or its network namespace is not visible here");
+            return Err(Error::new(Code::UnknownContainer, msg));
+        }
+        Ok(Some(endpoint.netns))
+    }
+}
+
+fn inode(path: &str) -> Option<u64> {
+    Some(fs::metadata(path).ok()?.ino())
+}
+
+/// Describes a container with the addresses that its network namespace has now.
+fn read_container(name: &str, netns: String) -> Result<Container, Error> {
+    let container = Container { name: name.to_owned(), netns, ..Container::default() };
+    Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })
+}
+
+/// Returns the `/proc` directories of the processes with this name that share the network and the user namespace of
+/// this process. That leaves out rootless engines, and engines inside of containers.
+pub fn processes_named(name: &str) -> Vec<String> {
+    let entries = file_names(Path::new("/proc")).unwrap_or_default();
+    let mut processes = Vec::from_iter(entries.iter().map(|entry| format!("/proc/{entry}")));
+    processes.retain(|process| {
+        let is_shared = |kind| inode(&format!("{process}/ns/{kind}")) == inode(&format!("/proc/self/ns/{kind}"));
+        fs::read_to_string(format!("{process}/comm")).is_ok_and(|comm| comm.trim_end() == name)
+            && fs::metadata(process).is_ok_and(|metadata| metadata.uid() == 0)
+            && is_shared("net")
+            && is_shared("user")
+    });
+    processes
+}
+
+/// Reads a container from the command line of conmon, which podman and CRI-O start for each container.
+fn read_conmon(process: &str) -> Option<EngineContainer> {
+    let command_line = fs::read_to_string(format!("{process}/cmdline")).ok()?;
+    let value = |option: &str| command_line.split('\0').skip_while(|word| *word != option).nth(1);
+    let pid = fs::read_to_string(value("-p")?).ok()?.trim().parse().ok()?;
+    Some(EngineContainer { id: value("-c")?.to_owned(), name: value("-n")?.to_owned(), pid })
+}

@@ -1,0 +1,58 @@
+//! The command that continues a trace on another host of the cluster.
+
+use model::{Family, ingress_addresses};
+use packet_trace::{CauseKind, Departure, Namespace, Protocol, Report, Request};
+use serde::Serialize;
+
+use crate::cluster::agent;
+
+/// Where and how a trace continues.
+#[derive(Debug, Clone, Serialize)]
+pub struct Continuation {
+    /// The other host, by its name or address.
+    pub host: String,
+    /// The command to run there.
+    pub command: String,
+}
+
+/// Returns the continuation for a probe that has left for another host of the cluster, and was lost or refused there.
+pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> Option<Continuation> {
+    let cause = report.cause.as_ref()?;
+    if cause.is_for_reply || !matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) {
+        return None;
+    }
+    let departure = report.departure?;
+    let Departure { mut source, mut destination, .. } = departure;
+
+    // Only this host knows for which container an ingress address stands. The other host can trace a packet from this
+    // host's own address in the overlay instead.
+    if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
+        destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
+        source = host.source_towards(destination.ip())?;
+    }
+
+    let mut command = match request.protocol {
+        Protocol::Icmp => format!("cnm trace {source} {}", destination.ip()),
+        protocol => format!("cnm trace {source} {destination}/{protocol}"),
+    };
+    if request.size != 0 {
+        command += &format!(" --size {}", request.size);
+    }
+    Some(Continuation { host: name_other_host(departure)?, command })
+}
+
+/// Names the host of the cluster to which a probe was sent. `None` for any other machine.
+fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Option<String> {
+    let peer = tunnel_peer.unwrap_or(destination.ip());
+    let members = agent::status().map(|status| status.hosts).unwrap_or_default();
+    for member in members {
+        if member.address.ip() == peer || member.tunnel_addresses.values().any(|address| *address == peer) {
+            return Some(member.name);
+        }
+    }
+    if tunnel_peer.is_some() {
+        return Some(peer.to_string());
+    }
+    let is_pod = matches!(pod_routes::accepted_subnet(peer.into()), Ok(Some(_)));
+    is_pod.then(|| format!("the node of the pod {peer}"))
+}

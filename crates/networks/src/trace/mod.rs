@@ -1,0 +1,223 @@
+//! `cnm trace`: finds the two ends that the user names, and traces a connection between them.
+
+mod containers;
+mod continuation;
+mod target;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use cni::{Code, Error};
+use libcni::runtime::Runtime;
+use model::Family;
+use packet_trace::{Cause, Container, Namespace, Report, Request, Resolution, Source, Step, StepKind, resolve};
+
+use self::containers::Containers;
+pub use self::containers::{EngineContainer, processes_named};
+pub use self::continuation::Continuation;
+pub use self::target::Target;
+
+/// The word that stands for this host as an end of a trace.
+const HOST: &str = "host";
+
+/// The command line of `cnm trace`.
+#[derive(Debug, Clone)]
+pub struct TraceOptions {
+    /// The client: `host`, an address or a container.
+    pub from: String,
+    /// The server.
+    pub to: Target,
+    /// The family to use if both ends have both. The default is IPv4.
+    pub family: Option<Family>,
+    /// The host's interface at which a packet from elsewhere arrives.
+    pub interface: Option<String>,
+    /// The length of a UDP or ICMP probe.
+    pub size: Option<u16>,
+    /// Whether the report lists each firewall rule that matches.
+    pub lists_rules: bool,
+}
+
+/// Traces a connection. `of_engines` are the containers that only their engine knows. Also returns how to continue the
+/// trace, if the probe has left for another host of the cluster without success.
+///
+/// # Errors
+/// If an end does not exist, or the kernel cannot trace. A connection that fails is no error.
+pub fn trace(
+    runtime: &Runtime,
+    options: &TraceOptions,
+    of_engines: Vec<EngineContainer>,
+) -> Result<(Report, Option<Continuation>), Error> {
+    let mut ends = Ends { host: Namespace::host()?, containers: Containers::list(runtime, of_engines)?, options };
+    let source = ends.find_source()?;
+    let (addresses, name_step) = match ends.find_server(&source)? {
+        Server::At(addresses, name_step) => (addresses, name_step),
+        Server::Unresolved(cause) => return Ok((Report { cause: Some(cause), ..Report::default() }, None)),
+    };
+
+    let request = Request {
+        destination: (ends.choose_address(&source, addresses)?, options.to.port).into(),
+        source,
+        protocol: options.to.protocol,
+        size: options.size.unwrap_or_default(),
+        lists_rules: options.lists_rules,
+        containers: &ends.containers.all,
+    };
+    let mut report = packet_trace::trace(&ends.host, &request)?;
+    if let Some(text) = name_step {
+        report.steps.insert(0, Step { kind: StepKind::Name, text });
+    }
+    let continuation = continuation::find(&ends.host, &request, &report);
+    Ok((report, continuation))
+}
+
+/// What the argument `TO` stands for.
+enum Server {
+    /// The server's addresses, and a sentence that says how its name was resolved.
+    At(Vec<IpAddr>, Option<String>),
+    Unresolved(Cause),
+}
+
+/// What is needed to find the ends of a trace.
+struct Ends<'a> {
+    host: Namespace,
+    containers: Containers,
+    options: &'a TraceOptions,
+}
+
+impl Ends<'_> {
+    fn find_source(&mut self) -> Result<Source, Error> {
+        let TraceOptions { from, interface, .. } = self.options;
+        let source = match from.trim_matches(['[', ']']).parse::<IpAddr>().map(|address| address.to_canonical()) {
+            Ok(address) if self.is_own(address) => Source::Host(Some(address)),
+            Ok(address) => match self.containers.with_address(address) {
+                Some(container) => Source::Container(container.clone(), Some(address)),
+                None => {
+                    return Ok(Source::Elsewhere { address: check_unicast(address)?, interface: interface.clone() });
+                }
+            },
+            Err(_) if from.eq_ignore_ascii_case(HOST) => Source::Host(None),
+            Err(_) => self.containers.find(from)?.ok_or_else(|| {
+                Error::new(Code::UnknownContainer, format!("there is no container {from} on this host"))
+                    .with_details("FROM is a container, the path of a network namespace, an IP address, or `host`")
+            })?,
+        };
+        if interface.is_some() {
+            return Err(Error::config(format!(
+                "--interface is for packets from elsewhere, but {from} is on this host"
+            )));
+        }
+        Ok(source)
+    }
+
+    fn is_own(&self, address: IpAddr) -> bool {
+        address.is_loopback() || self.host.link_with(address).is_some()
+    }
+
+    fn find_server(&mut self, source: &Source) -> Result<Server, Error> {
+        let name = &self.options.to.name;
+        if let Ok(address) = name.parse::<IpAddr>() {
+            return Ok(Server::At(vec![address.to_canonical()], None));
+        }
+        if name.eq_ignore_ascii_case(HOST) {
+            return Ok(Server::At(self.host_addresses_for(source), None));
+        }
+
+        // A container asks its DNS server first, which may know an alias, or a container on another host.
+        let client = if let Source::Container(client, _) = source { Some(client) } else { None };
+        let mut failure = None;
+        if client.is_some() && !name.contains('/') {
+            match resolve_name(client, name)? {
+                Server::Unresolved(cause) => failure = Some(cause),
+                resolved => return Ok(resolved),
+            }
+        }
+
+        let note = failure.as_ref().map(|cause| format!("{}; using the address of the container {name}", cause.text));
+        match (self.containers.find(name)?, failure) {
+            (Some(Source::Container(server, _)), _) => Ok(Server::At(server.addresses, note)),
+            (Some(_), _) => Ok(Server::At(self.host_addresses_for(source), note)),
+            (None, Some(cause)) => Ok(Server::Unresolved(cause)),
+            (None, None) if name.contains('/') => {
+                Err(Error::new(Code::UnknownContainer, format!("there is no pod {name} on this host"))
+                    .with_details("name a pod of another node by its IP address"))
+            }
+            (None, None) => resolve_name(None, name),
+        }
+    }
+
+    /// Returns the addresses by which a client would reach this host, the nearest first.
+    fn host_addresses_for(&self, source: &Source) -> Vec<IpAddr> {
+        match source {
+            Source::Host(None) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+            Source::Elsewhere { interface: Some(name), .. } => {
+                let mut addresses = self.host.global_addresses();
+                addresses.sort_by_key(|address| self.host.link_with(*address).is_none_or(|link| link.name != *name));
+                addresses
+            }
+            _ => {
+                let nearest = addresses_of(source).into_iter().filter_map(|client| self.host.source_towards(client));
+                nearest.chain(self.host.global_addresses()).collect()
+            }
+        }
+    }
+
+    /// Chooses one of the server's addresses. It prefers a family that the client has, then a subnet that the client is
+    /// in, then IPv4.
+    fn choose_address(&self, source: &Source, mut addresses: Vec<IpAddr>) -> Result<IpAddr, Error> {
+        let TraceOptions { from, to: Target { name, .. }, family, .. } = self.options;
+        let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));
+        let has_fixed_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
+        addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));
+        addresses.retain(|address| !has_fixed_address || client_families.contains(&Family::of(*address)));
+
+        let client = if let Source::Container(client, _) = source { Some(Namespace::of(client)?) } else { None };
+        addresses.sort_by_key(|address| {
+            let is_neighbour = client.as_ref().is_some_and(|client| client.link_to_neighbour(*address).is_some());
+            (!client_families.contains(&Family::of(*address)), !is_neighbour, address.is_ipv6())
+        });
+        let Some(&address) = addresses.first() else {
+            return Err(Error::config(format!("{name} has no address of the family that the trace from {from} needs"))
+                .with_details("both ends need IPv4, or both need IPv6; -4 and -6 must agree with them"));
+        };
+
+        // The host would forward the probe with a forged source address.
+        let is_here = self.is_own(address) || self.containers.with_address(address).is_some();
+        if matches!(source, Source::Elsewhere { .. }) && !is_here {
+            return Err(Error::config(format!("neither {from} nor {address} is on this host"))
+                .with_details("run the trace on the host of one end; if a router translates the address, use `host`"));
+        }
+        check_unicast(address)
+    }
+}
+
+fn resolve_name(client: Option<&Container>, name: &str) -> Result<Server, Error> {
+    Ok(match resolve(client, name)? {
+        Resolution::Found { addresses, source } => {
+            let list = system::message::short_list(Vec::from_iter(addresses.iter().map(IpAddr::to_string)), 4);
+            Server::At(addresses, Some(format!("{source} resolves {name} to {list}")))
+        }
+        Resolution::Failed(cause) => Server::Unresolved(cause),
+    })
+}
+
+/// Returns the addresses from which a client may send. Empty for the host, unless the user has named an address.
+fn addresses_of(source: &Source) -> Vec<IpAddr> {
+    match source {
+        Source::Host(None) => Vec::new(),
+        Source::Container(container, None) => container.addresses.clone(),
+        Source::Host(Some(address)) | Source::Container(_, Some(address)) | Source::Elsewhere { address, .. } => {
+            vec![*address]
+        }
+    }
+}
+
+fn check_unicast(address: IpAddr) -> Result<IpAddr, Error> {
+    let is_special = match address {
+        IpAddr::V4(address) => address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    if is_special || address.is_unspecified() || address.is_multicast() {
+        return Err(Error::config(format!("cannot trace the address {address}"))
+            .with_details("use a unicast address that is not an IPv6 link-local address"));
+    }
+    Ok(address)
+}

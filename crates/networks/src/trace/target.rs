@@ -1,0 +1,86 @@
+//! The argument `TO[:PORT][/PROTOCOL]` of `cnm trace`.
+
+use std::net::Ipv6Addr;
+
+use packet_trace::Protocol;
+
+/// The server of a traced connection, as the user has written it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// `host`, an address, a container or a DNS name.
+    pub name: String,
+    /// The server's port, or 0 for ICMP.
+    pub port: u16,
+    /// TCP if only a port is given, and ICMP without a port.
+    pub protocol: Protocol,
+}
+
+impl Target {
+    /// Parses arguments like `web`, `web:80`, `10.0.0.53:53/udp` and `[fd00::2]:80`.
+    ///
+    /// # Errors
+    /// A message that shows the right form.
+    pub fn parse(argument: &str) -> Result<Self, String> {
+        if argument.contains("://") {
+            return Err("write a name and a port instead of a URL, like web:80".into());
+        }
+        let (address, protocol) = split_protocol(argument);
+        let (name, port) = match address.rsplit_once(':') {
+            Some((name, port)) if !address.ends_with(']') && address.parse::<Ipv6Addr>().is_err() => {
+                let number = port.parse().ok().filter(|port| *port != 0);
+                (name, number.ok_or(format!("{port:?} is not a port like 80, 80/tcp or 53/udp"))?)
+            }
+            _ => (address, 0),
+        };
+        let name = name.trim_start_matches('[').trim_end_matches(']').to_owned();
+        if name.is_empty() || name.contains(':') && name.parse::<Ipv6Addr>().is_err() {
+            return Err("write one name or address and at most one port, like host:8080 or [fd00::2]:80".into());
+        }
+
+        match (protocol, port) {
+            (None | Some(Protocol::Icmp), 0) => Ok(Self { name, port, protocol: Protocol::Icmp }),
+            (Some(Protocol::Icmp), _) => Err("ICMP has no ports; leave the port out".into()),
+            (Some(protocol), 0) => Err(format!("{protocol} needs a port, like web:53/{protocol}")),
+            (protocol, _) => Ok(Self { name, port, protocol: protocol.unwrap_or(Protocol::Tcp) }),
+        }
+    }
+}
+
+fn split_protocol(argument: &str) -> (&str, Option<Protocol>) {
+    for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Icmp] {
+        if let Some((address, suffix)) = argument.rsplit_once('/')
+            && suffix.eq_ignore_ascii_case(&protocol.to_string())
+        {
+            return (address, Some(protocol));
+        }
+    }
+    (argument, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_and_the_suffix_choose_the_protocol() {
+        for (argument, name, port, protocol) in [
+            ("web", "web", 0, Protocol::Icmp),
+            ("shop/web:80", "shop/web", 80, Protocol::Tcp),
+            ("/run/netns/a:53/UDP", "/run/netns/a", 53, Protocol::Udp),
+            ("fd00::2:80", "fd00::2:80", 0, Protocol::Icmp),
+            ("[fd00::2]/icmp", "fd00::2", 0, Protocol::Icmp),
+            ("[fd00::2]:80", "fd00::2", 80, Protocol::Tcp),
+        ] {
+            assert_eq!(Target::parse(argument), Ok(Target { name: name.into(), port, protocol }));
+        }
+    }
+
+    #[test]
+    fn mistakes_are_refused() {
+        for argument in
+            ["", ":80", "web:0", "web:http", "web:80/sctp", "web/udp", "web:1/icmp", "web:8080:80", "http://a"]
+        {
+            assert!(Target::parse(argument).is_err(), "{argument}");
+        }
+    }
+}
