@@ -5,6 +5,7 @@ use docker_driver::Containers;
 use libcni::runtime::Runtime;
 use networks::default_drop;
 use networks::status::{self, Findings, NetworkReport, NetworkStatus};
+use networks::trace::probes::{ProbedConnection, Probes};
 use serde_json::json;
 use system::process::is_root;
 
@@ -27,6 +28,8 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(tested_table(&report.hosts, style));
     }
 
+    tables.push(probes_text(&report.probes, style));
+    tables.retain(|table| !table.is_empty());
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
@@ -53,7 +56,8 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
     }
-    let NetworkReport { network, has_status, findings, unchecked } = status::examine_network(runtime, argument)?;
+    let NetworkReport { network, has_status, findings, unchecked, probes } =
+        status::examine_network(runtime, argument)?;
 
     let is_ready = findings.problems.is_empty();
     let mut text = if is_ready {
@@ -68,6 +72,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         );
     }
     text += &format!("\n{}{}", scope_text(&findings, style), findings_text(&findings, style));
+    text += &probes_text(&probes, style);
     if is_root() {
         text += &default_drop::ufw_advice_for(&runtime.attachments_to(&network.name)?).unwrap_or_default();
     }
@@ -75,6 +80,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     let mut json = json!({"network": network.name, "ready": is_ready, "asked": has_status});
     json["examined"] = json!(findings.examined);
     json["notExamined"] = json!(findings.not_examined);
+    json["probes"] = json!(probes);
     let mut findings_json = json!(findings);
     for (key, list) in [("problems", &findings.problems), ("warnings", &findings.warnings)] {
         if !list.is_empty() {
@@ -85,6 +91,28 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
         json["unchecked"] = json!(unchecked);
     }
     Ok(Output::new(text, json).with_problems(&findings.problems))
+}
+
+/// Formats a table of the probed connections, and the lines `not probed:`.
+fn probes_text(probes: &Probes, style: Style) -> String {
+    let mut rows = Vec::new();
+    for connection in &probes.outbound {
+        rows.push(probe_row(format!("{} → outside", connection.from), connection));
+    }
+    for connection in &probes.ports {
+        rows.push(probe_row(format!("outside → {}/{}", connection.to, connection.protocol), connection));
+    }
+
+    let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
+    for subject in &probes.not_probed {
+        text += &format!("{} {}\n", style.dim("not probed:"), escape_control_characters(subject));
+    }
+    text
+}
+
+fn probe_row(label: String, ProbedConnection { network, state, cause, .. }: &ProbedConnection) -> [String; 3] {
+    let result = cause.as_ref().map_or(state.to_string(), |cause| format!("{state}: {}", cause.text));
+    [label, network.clone().unwrap_or_default(), escape_control_characters(&result)]
 }
 
 /// Formats the lines `examined:` and `not examined:`.

@@ -25,7 +25,7 @@ mod wire;
 pub use conntrack::{Connection, Conntrack, IsOwnAddress};
 pub use dns_redirection::{DnsMethod, DnsRedirection, DnsTargets, tcp_socket_address};
 pub use firewall::HostFirewall;
-pub use foreign::default_drop::{DefaultDropChain, UntouchedChain};
+pub use foreign::default_drop::DefaultDropChain;
 pub use gateway_dns::{GatewayClients, GatewayRedirection};
 pub use monitor::{FirewallChange, FirewallDamage, FirewallMonitor};
 pub use nftables::ingress::hosts::IngressHost;

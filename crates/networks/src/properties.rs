@@ -58,3 +58,13 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
         _ => ipam.name().unwrap_or(DEFAULT_IPAM),
     }
 }
+
+/// Returns the bridge through which the host routes a network's packets, or the prefix `veth` for `ptp`. `None` if the
+/// host does not route them.
+pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
+    if network.main_plugin().kind() == PluginKind::Ptp {
+        return Some("veth".into());
+    }
+    let conf = network.driver_conf();
+    if conf.is_gateway() && !conf.is_internal() { network.bridge_name() } else { None }
+}

@@ -86,12 +86,15 @@ pub struct Cause {
     /// Whether the cause concerns the reply, and not the probe itself.
     #[serde(rename = "reply")]
     pub is_for_reply: bool,
+    /// Whether a firewall has dropped the packet in the forward hook of IPv4 or IPv6.
+    #[serde(skip)]
+    pub is_in_forward_hook: bool,
 }
 
 impl Cause {
     /// Returns a cause without advice.
     pub fn new(kind: CauseKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into(), advice: None, rule: None, is_for_reply: false }
+        Self { kind, text: text.into(), advice: None, rule: None, is_for_reply: false, is_in_forward_hook: false }
     }
 
     /// Adds advice.

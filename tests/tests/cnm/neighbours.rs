@@ -7,6 +7,7 @@ use crate::test_host::TestHost;
 fn status_and_check_name_the_chain_that_drops_the_packets_of_a_network_without_accept_rules() {
     let host = TestHost::new();
     let _web = host.sandbox("web");
+    let _outside = host.outside();
     host.add_bridge_network("old");
     host.cnm("connect old web");
     for command in ["status old", "check old web"] {
@@ -20,6 +21,16 @@ fn status_and_check_name_the_chain_that_drops_the_packets_of_a_network_without_a
     }
     host.cnm("network create shop");
     host.cnm("status shop");
+
+    // The administrator's own rules count only if they accept both directions.
+    host.run("iptables -A FORWARD -o uplink -j ACCEPT");
+    host.assert_refuses("status old", "a reply is dropped");
+    host.run("iptables -A FORWARD -m conntrack --ctstate ESTABLISHED -j ACCEPT");
+    host.cnm("status old");
+
+    host.cnm("disconnect old web");
+    let status = host.cnm("status old");
+    assert!(status.contains("adds no accept rules") && status.contains("not probed: network old"), "{status}");
 }
 
 #[test]

@@ -172,25 +172,6 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     is_hidden.then_some(if is_ipv4 { Effect::RejectIpv4 } else { Effect::RejectSome })
 }
 
-/// Whether a rule might let the first packet of a connection pass: it has a verdict other than drop, or looks one up,
-/// and has no condition like `ct state established,related`.
-pub(crate) fn may_accept_new(attributes: Attributes<'_>) -> bool {
-    const NEW_OR_UNTRACKED: u32 = 8 | 64;
-    let all = Vec::from_iter(expressions(attributes));
-    let excludes_new = all.windows(3).any(|condition| {
-        let [(b"ct\0", ct), (b"bitwise\0", bitwise), (b"cmp\0", cmp)] = *condition else { return false };
-        let states = data_value(bitwise, NFTA_BITWISE_MASK).and_then(<[u8]>::first_chunk);
-        ct.find(NFTA_CT_KEY).map(|key| Selector::Ct(be32(key))) == Some(Selector::CT_STATE)
-            && cmp.find(NFTA_CMP_OP).map(be32) == Some(NFT_CMP_NEQ)
-            && states.is_some_and(|states| u32::from_ne_bytes(*states) & NEW_OR_UNTRACKED == 0)
-    });
-    match all.last() {
-        Some((b"immediate\0", data)) => !excludes_new && verdict(*data) != Some(Verdict::Drop),
-        Some((b"lookup\0" | b"queue\0", _)) => !excludes_new,
-        _ => false,
-    }
-}
-
 /// Returns the bytes in an attribute with `NFTA_DATA_VALUE`.
 fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
     Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)

@@ -292,29 +292,6 @@ impl Nft {
         self.list(MessageType::GetRule, Some(table), name, each, what)
     }
 
-    /// Whether any rule or set of a table has one of these byte sequences.
-    pub(crate) fn contains(&mut self, table: Table, wanted: &[Vec<u8>]) -> Result<bool, KernelError> {
-        let has = |bytes: &[u8]| has_one_of(bytes, wanted);
-        let mut is_contained = self.rules_contain(table, None, wanted)?;
-        for (name, _) in self.sets(table)? {
-            let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, &name);
-            let each = |_: &mut Vec<()>, message: Message<'_>| is_contained |= has(message.payload);
-            self.list(MessageType::GetElement, Some(table), fill, each, || format!("set {name} of {table}"))?;
-        }
-        Ok(is_contained)
-    }
-
-    /// Whether a rule of the chain, or of the table if `chain` is `None`, has one of the byte sequences.
-    pub(crate) fn rules_contain(
-        &mut self,
-        table: Table,
-        chain: Option<&str>,
-        wanted: &[Vec<u8>],
-    ) -> Result<bool, KernelError> {
-        let find = |rule: Attributes<'_>| has_one_of(rule.find(NFTA_RULE_EXPRESSIONS)?, wanted).then_some(());
-        Ok(!self.list_rules(table, chain, find)?.is_empty())
-    }
-
     /// Returns all chains of a table, or of all tables.
     pub(crate) fn chains(&mut self, table: Option<Table>) -> Result<Arc<[ListedChain]>, KernelError> {
         if !self.has_cache {
@@ -366,10 +343,6 @@ impl Nft {
             result => result.map_err(|refusal| refused(format!("list {}", what()), refusal)),
         }
     }
-}
-
-fn has_one_of(bytes: &[u8], sequences: &[Vec<u8>]) -> bool {
-    sequences.iter().any(|sequence| bytes.windows(sequence.len()).any(|window| window == sequence))
 }
 
 #[cfg(test)]

@@ -5,15 +5,16 @@ pub(crate) mod host_addresses;
 pub(crate) mod unknown_keys;
 
 use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
+use firewall_settings::FirewallSettings;
 use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::runtime::{ContainerVariables, Runtime};
 use serde_json::{Value, json};
 use system::process::is_root;
 
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::options::name_option;
 use crate::privileges::require_root;
+use crate::properties::forwarding_device;
 
 /// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
 /// plugin exists and supports the network's version.
@@ -23,7 +24,9 @@ use crate::privileges::require_root;
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
-    check_forwarding(runtime, network)?;
+    if is_root() && forwarding_device(network).is_some() {
+        FirewallSettings::read()?;
+    }
     check_host_addresses(network)?;
     Ok(has_status)
 }

@@ -34,9 +34,9 @@ use crate::connect::host_ports::check_host_ports;
 use crate::connect::publish::Publish;
 use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
-use crate::default_drop::forwarding::check_forwarding;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::DEFAULT_IFNAME;
+use crate::trace::probes::{self, Ports};
 use crate::{held_ports, store};
 
 /// The options of `docker network connect`.
@@ -374,7 +374,12 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     {
         return Err(difference.with_details("`cnm repair` restores the order"));
     }
-    check_forwarding(runtime, &network)?;
+
+    // A rule that the administrator has written for the container is no fault of its connection.
+    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), Ports::None);
+    if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_by_default) {
+        return Err(cut_off.error);
+    }
     check_host_addresses(&network)?;
     Ok(Checked { attachment: Attachment { netns: target.sandbox.path, ..attachment }, is_checked })
 }

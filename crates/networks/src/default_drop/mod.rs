@@ -1,7 +1,6 @@
 //! Other programs' firewall chains that drop forwarded packets by default, and their effect on containers.
 
-pub(crate) mod forwarding;
 mod ports;
 
 pub use ports::{DefaultDropChain, default_drop_chains, describe, ufw_advice_for};
-pub(crate) use ports::{left_to_ufw, list, ufw_commands};
+pub(crate) use ports::{forwarded_ports, left_to_ufw, list, ufw_commands};

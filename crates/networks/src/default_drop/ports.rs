@@ -85,7 +85,7 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
 
 /// The published ports whose packets the host forwards. For an ingress port without a container on this host, the
 /// target's address only stands for all ingress addresses.
-fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
+pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
     ports.retain(|port| !port.host.is_some_and(|host| host.is_loopback()));

@@ -1,8 +1,10 @@
 //! What `cnm status` has found, and what it has examined.
 
 use cni::Error;
-use problem::Problem;
+use problem::{Problem, Severity};
 use serde::{Serialize, Serializer};
+
+use crate::trace::probes::Probes;
 
 /// A [`Problem`] as `cnm status --json` prints it. The list that contains the problem shows its severity.
 #[derive(Serialize)]
@@ -64,6 +66,19 @@ impl Findings {
             Ok(()) if self.examined.contains(&what) => {}
             Ok(()) => self.examined.push(what),
             Err(error) => self.not_examined.push(format!("{what}: {error}")),
+        }
+    }
+
+    /// Adds the warnings of the probes, and a problem for each network that is cut off. A network that already has a
+    /// problem gets no second one, because the first is usually the cause.
+    pub(super) fn add_probes(&mut self, probes: &Probes) {
+        for cut_off in &probes.cut_off {
+            if !self.has_problem_in(&cut_off.network) {
+                self.add(network_problem(&cut_off.network, cut_off.error.clone()));
+            }
+        }
+        for (network, warning) in &probes.warnings {
+            self.add(Problem { severity: Severity::Warning, ..network_problem(network, warning.clone()) });
         }
     }
 

@@ -39,6 +39,7 @@ use crate::engines::multi_engine;
 use crate::properties::driver;
 use crate::repair::host;
 use crate::store::conflist::is_for_pods;
+use crate::trace::probes::{self, Ports, Probes};
 use crate::{cni_status, store};
 
 /// The subjects that `cnm status` can never check. They are listed under "not examined".
@@ -73,6 +74,8 @@ pub struct Report {
     /// The problems, and the checks that were run or skipped.
     #[serde(flatten)]
     pub findings: Findings,
+    /// What the host does with connections from each network, and to published ports.
+    pub probes: Probes,
     /// The firewall chains that drop by default, and that packets to published ports must pass.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
     pub default_drop_chains: Vec<DefaultDropChain>,
@@ -126,8 +129,14 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
             driver: driver(network).to_owned(),
             containers: attached_to(&attachments, name).count(),
             unchecked,
-            ready: can_start && !findings.has_problem_in(name),
+            ready: can_start,
         });
+    }
+
+    report.probes = probes::run(&networks, &attachments, Ports::All);
+    findings.add_probes(&report.probes);
+    for network in &mut report.networks {
+        network.ready &= !findings.has_problem_in(&network.name);
     }
 
     containers::note_unsaved(findings, &attachments, None);
@@ -190,6 +199,8 @@ pub struct NetworkReport {
     pub findings: Findings,
     /// The number of containers that were not checked. See [`NetworkStatus::unchecked`].
     pub unchecked: usize,
+    /// What the host does with connections from the network, and to its published ports.
+    pub probes: Probes,
 }
 
 /// Checks one network and its containers. `argument` is the network's name or id.
@@ -207,7 +218,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
         findings.not_examined.push("the host and the containers: run it as root".into());
-        return Ok(NetworkReport { network, has_status, findings, unchecked: 0 });
+        return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes: Probes::default() });
     }
 
     let attachments = runtime.attachments()?;
@@ -221,8 +232,17 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
         let status = agent::examine_hosts()?;
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
+
+    let probes = probes::run(std::slice::from_ref(&network), &attachments, Ports::OfNetworks);
+    // COMPAT(0.3.0): scripts get an error with code 51, and no report, if a chain's default cuts the network off.
+    if findings.problems.is_empty()
+        && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_by_default)
+    {
+        return Err(cut_off.error.clone());
+    }
+    findings.add_probes(&probes);
     findings.not_examined.push(NEVER_EXAMINED.into());
-    Ok(NetworkReport { network, has_status, findings, unchecked })
+    Ok(NetworkReport { network, has_status, findings, unchecked, probes })
 }
 
 impl Report {

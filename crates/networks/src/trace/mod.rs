@@ -2,6 +2,10 @@
 
 mod containers;
 mod continuation;
+mod cut_off;
+pub mod probes;
+pub(crate) mod routed;
+mod stranger;
 mod target;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -8,8 +8,8 @@ mod ufw_rules;
 use std::collections::HashSet;
 use std::path::Path;
 
+use cni::Error;
 use cni::json::Json;
-use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use libcni::configuration::NetworkConfig;
 use libcni::published_ports::setting_of;
@@ -22,11 +22,12 @@ use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
 use system::{programs, text};
 
-use crate::default_drop::forwarding::{examine_forwarding, forwarding_device};
 use crate::default_drop::{self, DefaultDropChain, default_drop_chains, left_to_ufw, list, ufw_commands};
 use crate::ingress::has_ingress;
+use crate::properties::forwarding_device;
 use crate::repair::repair;
 use crate::store;
+use crate::trace::probes::{self, Ports};
 use ufw_rules::{AllowRule, Subnet};
 
 /// The beginnings of the versions that open published ports although ufw is active.
@@ -208,26 +209,14 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
     Family::BOTH.into_iter().any(|family| conf.gateway_mode(family) == Some(GatewayMode::NatUnprotected))
 }
 
-/// One sentence with advice for each network with containers whose packets another firewall drops, or may drop.
+/// Probes all networks, and returns one sentence with advice for each network whose containers cannot get out.
 ///
 /// # Errors
 /// If the networks or the saved results cannot be read.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let mut sentences = Vec::new();
-    for network in all_networks(runtime)?.iter().filter(|network| runtime.cache.has_attachment_to(&network.name)) {
-        let name = &network.name;
-        match examine_forwarding(network) {
-            Ok(warnings) => {
-                let describe = |warning| format!("the containers of {name} may be cut off: {warning}");
-                sentences.extend(warnings.iter().map(describe));
-            }
-            Err(error) if error.code == Code::LimitedConnectivity => {
-                sentences.push(format!("the containers of {name} are cut off: {error}"));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(sentences)
+    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, Ports::None).cut_off;
+    cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
+    Ok(cut_off.iter().map(|one| format!("the containers of {} are cut off: {}", one.network, one.error)).collect())
 }
 
 /// The networks in files, and those that only saved results describe.

@@ -2,7 +2,7 @@
 
 use cni::Error;
 use model::{is_endpoint_group, is_shared_group};
-use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule};
+use netfilter::tracer::{Action, HookPoint, Layer, MatchedRule, Position};
 
 use crate::path::Hop;
 use crate::probe::Protocol;
@@ -41,8 +41,9 @@ const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 
 /// Explains why a packet has entered the hook of `hop`, the last hop of `path`, but has not left it.
 pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
+    let is_in_forward_hook = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First);
     let Some(rule) = hop.rules.last().filter(|rule| matches!(rule.action, Action::Drop | Action::Divert)) else {
-        return Ok(explain_untraced(hop));
+        return Ok(Cause { is_in_forward_hook, ..explain_untraced(hop) });
     };
     let text = hop.namespace.print_rule(rule)?;
     let mut location = format!("chain {} of table {}: {text}", rule.chain, rule.table());
@@ -68,7 +69,7 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
             Some("firewalld") => advise_for_firewalld(path, hop, protocol),
             _ => None,
         };
-        Cause { advice, ..Cause::new(CauseKind::Firewall, text) }
+        Cause { advice, is_in_forward_hook, ..Cause::new(CauseKind::Firewall, text) }
     };
     let chain = rule.chain.clone();
     cause.rule = Some(Box::new(DroppingRule { table: rule.table(), chain, text, matched: rule.clone() }));

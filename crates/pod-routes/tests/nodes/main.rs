@@ -273,7 +273,10 @@ fn status_reports_a_policy_of_drop_only_while_the_pods_have_no_accept_rules() {
     machine.host.run("mkdir /run/conf");
     machine.host.write_file("/run/conf/10-cnm.conflist", configuration.to_string());
     let directory = machine.host.plugins().directory();
-    let command = format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm status");
+    let cnm = format!("env NETCONFPATH=/run/conf CNI_PATH={directory} {directory}/cnm");
+    let _pod = machine.host.sandbox("probed");
+    machine.host.run(&format!("{cnm} connect cluster-pods probed"));
+    let command = format!("{cnm} status");
 
     machine.host.run("iptables -P FORWARD DROP");
     let status = machine.host.try_run(&command).text();

@@ -54,7 +54,7 @@ fn a_kill_switch_blocks_containers_until_the_administrator_follows_the_advice() 
 }
 
 #[test]
-fn a_chain_with_rules_of_its_own_gets_a_warning() {
+fn a_chain_whose_own_rules_accept_the_containers_is_no_problem() {
     let host = host_with_network();
     let _outside = host.outside();
     host.run(&format!("{NEW_FIREWALL} ; {}", OUTPUTS[0]));
@@ -63,8 +63,7 @@ fn a_chain_with_rules_of_its_own_gets_a_warning() {
     connect(&host, "one", 8080).assert_reaches(OUTSIDE[0]);
     let status = host.run_cnm("status web");
     let text = status.error_text();
-    assert!(status.status.success(), "{text}");
-    assert_eq!(text.matches("warning: chain forward of table inet filter drops").count(), 1, "{text}");
+    assert!(status.status.success() && text.is_empty(), "{text}");
 }
 
 #[test]

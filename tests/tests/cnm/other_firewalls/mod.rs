@@ -123,6 +123,7 @@ impl Site {
         let found = if self.is_open_to(BANNED) { "open" } else { "closed" };
         assert_eq!(found, expected, "{:?}, {when}:\n{}", self.firewall, self.rules());
         let status = self.host.cnm_json("status");
+        assert_eq!(status["probes"]["ports"][0]["state"], expected, "{:?}, {when}: {status}", self.firewall);
         assert_eq!(status["droppingChains"][0][expected][0], "8080/tcp", "{:?}, {when}: {status}", self.firewall);
     }
 

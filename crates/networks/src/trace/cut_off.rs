@@ -1,0 +1,119 @@
+//! The message and the advice for a network whose probes do not get out.
+
+use cni::{Code, Error};
+use firewall_settings::{FILE, FirewallSettings};
+use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
+use libcni::plugin_kind::PluginKind;
+use model::Family;
+use packet_trace::{Cause, DroppingRule};
+
+use crate::default_drop::default_drop_chains;
+use crate::properties::{forwarding_device, has_pod_routes};
+
+/// A network whose containers cannot open a connection to the outside.
+#[derive(Debug, Clone)]
+pub(crate) struct CutOff {
+    pub(crate) network: String,
+    pub(crate) error: Error,
+    /// Whether a chain's default drops the packets, and not a rule that someone has written for them.
+    pub(crate) is_by_default: bool,
+}
+
+/// Explains the loss of a probe from `subnet`. `command` is the `cnm trace` that shows the details.
+pub(super) fn explain(network: &NetworkConfig, subnet: IpNet, cause: &Cause, command: &str) -> Result<CutOff, Error> {
+    let family = Family::of(subnet.addr());
+    let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
+    let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
+    let is_forbidden = FirewallSettings::read()?.allows_rules_in(&format!("table {table}")) == Some(false);
+    let is_by_default =
+        cause.is_in_forward_hook && cause.rule.as_ref().map_or(Ok(true), |rule| rule.matched.is_unconditional())?;
+
+    let lost = if cause.is_for_reply { "a reply" } else { "a new connection" };
+    let mut msg = match cause.rule.as_deref() {
+        Some(DroppingRule { chain, .. }) => format!(
+            "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost} is dropped by {}",
+            cause.text
+        ),
+        None => format!("{lost} is lost between {subnet} and other networks: {}", cause.text),
+    };
+    let mut advice = format!("`{command}` shows the way of a real packet");
+    if let Some(remedy) = &cause.advice {
+        advice = format!("{remedy}; {advice}");
+    }
+
+    match cause.rule.as_deref() {
+        _ if !is_by_default => {}
+        Some(rule) if rule.matched.is_in_untouched_table(family)? => {
+            let reason = if is_forbidden { "is in forbiddenTables" } else { "also blocks packets of the host" };
+            msg = format!(
+                "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
+                 none there, because the table {reason}",
+                rule.chain
+            );
+            advice = bypass_advice(network, rule, subnet);
+            if !is_forbidden && has_accept_rules(network, family) {
+                advice = format!(
+                    "if it is no kill switch, put {{\"allowedTables\": [\"{table}\"]}} into {FILE}; or {advice}"
+                );
+            }
+        }
+        _ if has_pod_routes(network) => {
+            let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
+            advice = format!("check the log of cnm's pod, or let the chain accept packets from and to {all_pods}");
+        }
+        _ if !has_accept_rules(network, family) => advice = firewall_plugin_advice(network),
+        _ => {}
+    }
+    if is_by_default && is_forbidden {
+        advice = format!("remove {table} from forbiddenTables in {FILE}; or {advice}");
+    }
+
+    let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
+    Ok(CutOff { network: network.name.clone(), error, is_by_default })
+}
+
+/// Returns a warning for a network that cannot be probed, if it gets no accept rules although a chain drops by default.
+pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Option<Error> {
+    if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
+        return None;
+    }
+    let chain = default_drop_chains().ok()?.into_iter().next()?.chain;
+    let msg = format!("{chain} drops by default, and the network adds no accept rules to it");
+    let advice = format!("unless your own rules accept its packets, {}", firewall_plugin_advice(network));
+    Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice))
+}
+
+/// Whether cnm adds accept rules for a network to other programs' chains.
+fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
+    network.has_plugin(PluginKind::Firewall)
+        || network.driver_conf().gateway_mode(family).is_some()
+        || has_pod_routes(network)
+}
+
+fn firewall_plugin_advice(network: &NetworkConfig) -> String {
+    let has_file = !network.file.as_os_str().is_empty();
+    let file = if has_file { network.file.to_string_lossy() } else { "its configuration".into() };
+    format!("add {{\"type\": \"firewall\"}} to \"plugins\" in {file}, and connect the containers again")
+}
+
+/// Returns the nft command that accepts a network's packets in a chain that cnm leaves alone.
+fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &DroppingRule, subnet: IpNet) -> String {
+    let device = forwarding_device(network).unwrap_or_default();
+    let (from, to) = if network.main_plugin().kind() == PluginKind::Ptp {
+        let ip = if subnet.addr().is_ipv6() { "ip6" } else { "ip" };
+        (format!("iifname \"{device}*\" {ip} saddr {subnet}"), format!("{ip} daddr {subnet}"))
+    } else {
+        (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
+    };
+
+    // With a gateway mode, cnm's own table limits the connections to the network.
+    let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
+    let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
+        vec![from, to]
+    } else {
+        vec![from, format!("{to} ct state established,related"), format!("{to} ct status dnat")]
+    };
+    let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
+    format!("to let the containers bypass it until it is reloaded: nft '{}'", commands.join("; "))
+}

@@ -1,0 +1,53 @@
+//! The addresses of a container for which this host is the gateway.
+
+use std::net::IpAddr;
+
+use cni::Version;
+use ipnet::IpNet;
+use libcni::cache::Attachment;
+use libcni::endpoint::recorded_veths;
+use libcni::plugin_chain::parse_result;
+use model::interface::is_default_route;
+use model::{Family, Link};
+use packet_trace::Namespace;
+
+/// An address of a container whose gateway is the host.
+pub(crate) struct RoutedAddress<'a> {
+    pub(crate) address: IpNet,
+    pub(crate) gateway: IpAddr,
+    /// The host's end of the container's veth pair.
+    pub(crate) veth: &'a Link,
+    /// The link of the host that has the gateway's address.
+    pub(crate) device: &'a Link,
+    pub(crate) has_default_route: bool,
+}
+
+/// Returns the addresses of a container whose gateway is this host.
+pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment) -> Vec<RoutedAddress<'a>> {
+    let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
+        return Vec::new();
+    };
+    let names = Vec::from_iter(recorded_veths(attachment));
+    let Some(veth) = host.links.values().find(|link| names.contains(&link.name.as_str())) else { return Vec::new() };
+
+    let routed = result.ips.iter().filter_map(|ip| {
+        let holders = host.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
+        let device =
+            holders.filter_map(|(index, _)| host.links.get(index)).find(|link| is_on_same_segment(host, link, veth))?;
+        let family = Family::of(ip.address.addr());
+        let has_default_route = result.routes.iter().any(|route| is_default_route(route, family));
+        Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, veth, device, has_default_route })
+    });
+    routed.collect()
+}
+
+/// Whether `link` is a container's host-side `veth`, the bridge of that veth, or the peer of another port of that
+/// bridge. The gateway of a VLAN is such a peer.
+fn is_on_same_segment(host: &Namespace, link: &Link, veth: &Link) -> bool {
+    if link.index == veth.index || link.index == veth.master {
+        return true;
+    }
+    veth.master != 0
+        && link.parent_netns.is_none()
+        && host.links.get(&link.parent).is_some_and(|peer| peer.master == veth.master)
+}
