@@ -30,10 +30,10 @@ fn assert_answers(container: &Container, servers: impl IntoIterator<Item = IpAdd
 #[test]
 fn a_sandbox_tracks_no_connections_and_its_own_firewall_sees_queries_as_connections() {
     let (host, web) = (Host::new(), Network::new("web", 1));
-    // No query may leave the sandbox.
+    // No query may leave the sandbox. The `ct` rule loads the conntrack module, whose counter this test reads.
     host.write_file(
         "/run/host.nft",
-        "table inet fw { chain in { type filter hook input priority 0; th dport 53 drop; }; }",
+        "table inet fw { chain in { type filter hook input priority 0; th dport 53 drop; ct state new accept; }; }",
     );
     host.run("nft -f /run/host.nft");
     let one = web.attach(&host, "one", &[]);
