@@ -114,9 +114,9 @@ impl Client<'_> {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
         })?;
-        if self.send(&scout.request())?.is_ok() {
-            session.wait(LOCAL_TIMEOUT, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
-        }
+        // A local send also fails if the tracer has stopped the packet. Then all events are already queued.
+        let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
+        session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
 
         let path = session.path(Role::Request);
         // A scout that the host has not stopped may have opened a connection with the probe's port.

@@ -56,7 +56,7 @@ pub fn resolve(client: Option<&Container>, name: &str) -> Result<Resolution, Err
     let conf = ResolvConf::parse(&text);
     let failure =
         |reason: String| Cause::new(CauseKind::Name, format!("{} cannot resolve {name}: {reason}", namespace.name));
-    let mut cause = failure("its /etc/resolv.conf has no usable nameserver".into());
+    let mut first_failure = None;
 
     for server in conf.nameservers.iter().take(MAX_SERVERS).filter_map(|server| server.parse::<IpAddr>().ok()) {
         let source = format!("the DNS server {server}");
@@ -70,12 +70,13 @@ pub fn resolve(client: Option<&Container>, name: &str) -> Result<Resolution, Err
                     if error.kind() == io::ErrorKind::WouldBlock { "timeout".into() } else { error.to_string() };
                 let from = client.map_or("host", |client| &client.name);
                 let socket = std::net::SocketAddr::new(server, DNS_PORT);
-                cause = failure(format!("the query to {source} fails: {reason}"))
+                let cause = failure(format!("the query to {source} fails: {reason}"))
                     .with_advice(format!("examine the way to the server: cnm trace {from} {socket}/udp"));
+                first_failure.get_or_insert(cause);
             }
         }
     }
-    Ok(Resolution::Failed(cause))
+    Ok(Resolution::Failed(first_failure.unwrap_or(failure("its /etc/resolv.conf has no usable nameserver".into()))))
 }
 
 /// Reads a file in `/etc` as the client sees it.

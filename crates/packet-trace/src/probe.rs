@@ -24,7 +24,9 @@ pub(crate) const TCP_FLAGS: usize = 13;
 const TCP_WINDOW: usize = 14;
 const ICMP_TYPE: u32 = 0;
 const ICMP_DATA: u32 = 8;
+const DNS_ID: u32 = 8;
 const DNS_FLAGS: u32 = 10;
+const DNS_ADDITIONAL_COUNT: usize = 18;
 const DNS_FIRST_LABEL: u32 = 21;
 /// The IP packet inside a VXLAN packet, after the headers of UDP, VXLAN and Ethernet.
 const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
@@ -79,7 +81,7 @@ pub(crate) struct Probe {
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
     pub(crate) id: u32,
-    /// Distinguishes TCP and UDP probes that have the same id.
+    /// Distinguishes TCP and UDP probes that have the same id. Only the number 0 gives a valid DNS query.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,
@@ -135,8 +137,7 @@ impl Probe {
 
     /// Whether a traced packet has the `number` of this probe.
     pub(crate) fn has_number_of(&self, headers: &Headers) -> bool {
-        const DNS_ID: usize = 8;
-        let offset = if self.protocol == Protocol::Tcp { TCP_WINDOW } else { DNS_ID };
+        let offset = if self.protocol == Protocol::Tcp { TCP_WINDOW } else { DNS_ADDITIONAL_COUNT };
         headers.transport[offset..offset + 2] == self.encoded_number()
     }
 
@@ -146,7 +147,9 @@ impl Probe {
         let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
         let request = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_SEQUENCE, id.clone())]),
-            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_FLAGS, vec![DNS_QUERY])]),
+            Protocol::Udp => {
+                pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id()), (DNS_FLAGS, vec![DNS_QUERY])])
+            }
             Protocol::Icmp => {
                 pattern(self.icmp(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
             }
@@ -154,7 +157,7 @@ impl Probe {
         // The patterns of UDP and ICMP replies also match the request, so the request's pattern must come first.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
-            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label())]),
+            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id())]),
             Protocol::Icmp => pattern(self.icmp(), [(ICMP_DATA, id)]),
         };
 
@@ -204,9 +207,10 @@ impl Probe {
     /// Builds a DNS message with the question `ID.invalid IN A`.
     fn dns(&self, flags: u8) -> Vec<u8> {
         const UDP_HEADER_LENGTH: u16 = 8;
-        let mut message = self.encoded_number().to_vec();
+        let mut message = self.dns_id();
         // The flags, one question and no records.
-        message.extend([flags, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+        message.extend([flags, 0, 0, 1, 0, 0, 0, 0]);
+        message.extend(self.encoded_number());
         message.push(self.label().len() as u8);
         message.extend(self.label());
         message.extend(b"\x07invalid\0\0\x01\0\x01");
@@ -222,7 +226,13 @@ impl Probe {
     }
 
     fn encoded_number(&self) -> [u8; 2] {
-        (FIRST_WINDOW | self.number).to_be_bytes()
+        let number = if self.protocol == Protocol::Tcp { FIRST_WINDOW | self.number } else { self.number };
+        number.to_be_bytes()
+    }
+
+    /// Returns the DNS message id. A forwarding DNS server chooses another id, so its own query is not traced.
+    fn dns_id(&self) -> Vec<u8> {
+        self.id.to_be_bytes()[..2].to_vec()
     }
 
     fn label(&self) -> Vec<u8> {

@@ -31,10 +31,13 @@ pub(super) fn explain(network: &NetworkConfig, subnet: IpNet, cause: &Cause, com
 
     let lost = if cause.is_for_reply { "a reply" } else { "a new connection" };
     let mut msg = match cause.rule.as_deref() {
-        Some(DroppingRule { chain, .. }) => format!(
-            "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost} is dropped by {}",
-            cause.text
-        ),
+        Some(DroppingRule { chain, .. }) => {
+            let (_location, rule) = cause.text.split_once(": ").unwrap_or_default();
+            format!(
+                "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost} is dropped \
+                 by {rule}"
+            )
+        }
         None => format!("{lost} is lost between {subnet} and other networks: {}", cause.text),
     };
     let mut advice = format!("`{command}` shows the way of a real packet");

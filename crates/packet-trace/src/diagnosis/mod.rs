@@ -146,7 +146,10 @@ impl<'a> Diagnosis<'a> {
             return routing::explain_refusal(self.origin, packet, self.origin);
         };
         let Some(error) = &self.send_error else {
-            return Ok(Cause::new(CauseKind::Unknown, "the kernel has reported nothing about the probe"));
+            return Ok(Cause::new(
+                CauseKind::Unknown,
+                "the test packet was sent, but is missing in the kernel's trace",
+            ));
         };
         if error.raw_os_error() == Some(EMSGSIZE)
             && let Some(link) = self.origin.links.get(&route.links[0])

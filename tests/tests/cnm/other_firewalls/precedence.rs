@@ -104,7 +104,8 @@ fn a_refusal_at_the_top_of_iptables_keeps_the_ports_closed() {
         let _container = site.start("one", 8080);
         site.run("-I FORWARD -j REJECT", "");
         site.host.cnm("repair");
-        site.assert_port_is("closed", "inserted");
+        assert!(!site.is_open_to(super::BANNED), "{}", site.rules());
+        site.host.assert_refuses("status web", "between 10.80.0.0/24 and other networks");
     }
 }
 
