@@ -2,9 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use smoltcp::phy::ChecksumCapabilities;
+use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
+
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
-const ICMP: u8 = 1;
 const HOP_LIMIT: u8 = 64;
 
 /// Builds an IP packet with a UDP datagram.
@@ -15,41 +17,21 @@ pub(crate) fn udp_packet(source: SocketAddr, destination: SocketAddr, data: &[u8
     ip_packet(source.ip(), destination.ip(), UDP, datagram)
 }
 
-/// Builds an IP packet that must not be fragmented. `payload` begins with a TCP, UDP or ICMP header whose checksum is 0.
+/// Builds an IP packet that must not be fragmented, and fills in the checksum of its TCP, UDP or ICMP `payload`. Both
+/// addresses must have the same family.
 pub(crate) fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, mut payload: Vec<u8>) -> Vec<u8> {
-    let addresses = [octets(source), octets(destination)].concat();
-    let length = payload.len() as u16;
-
-    let pseudo_header =
-        if protocol == ICMP { Vec::new() } else { [&addresses[..], &[0, protocol], &length.to_be_bytes()].concat() };
-    let sum = checksum(&[&pseudo_header[..], &payload].concat());
-    let offset = match protocol {
-        TCP => 16,
-        UDP => 6,
-        _ => 2,
-    };
-    payload[offset..offset + 2].copy_from_slice(&sum);
-
-    if source.is_ipv6() {
-        return [&[0x60, 0, 0, 0][..], &length.to_be_bytes(), &[protocol, HOP_LIMIT], &addresses, &payload].concat();
+    let header = IpRepr::new(source.into(), destination.into(), protocol.into(), payload.len(), HOP_LIMIT);
+    match (protocol, &header) {
+        (TCP, _) => TcpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),
+        (UDP, _) => UdpPacket::new_unchecked(&mut payload).fill_checksum(&source.into(), &destination.into()),
+        (_, IpRepr::Ipv4(_)) => Icmpv4Packet::new_unchecked(&mut payload).fill_checksum(),
+        (_, IpRepr::Ipv6(ip)) => Icmpv6Packet::new_unchecked(&mut payload).fill_checksum(&ip.src_addr, &ip.dst_addr),
     }
-    const DONT_FRAGMENT: u8 = 0x40;
-    let start = [&[0x45, 0][..], &(20 + length).to_be_bytes(), &[0, 0, DONT_FRAGMENT, 0, HOP_LIMIT, protocol]].concat();
-    let sum = checksum(&[&start[..], &addresses].concat());
-    [&start[..], &sum, &addresses, &payload].concat()
-}
 
-fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    }
-}
-
-/// Computes the Internet checksum (RFC 1071). The result is never 0, which means "no checksum" in UDP.
-fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes.chunks(2).map(|pair| u64::from(pair[0]) << 8 | u64::from(pair.get(1).copied().unwrap_or(0)));
-    (!((words.sum::<u64>() % 0xffff) as u16)).to_be_bytes()
+    let mut packet = vec![0; header.header_len()];
+    header.emit(&mut packet, &ChecksumCapabilities::default());
+    packet.extend(payload);
+    packet
 }
 
 #[cfg(test)]
@@ -58,11 +40,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    #[test]
-    fn the_checksum_adds_the_carry_and_pads_an_odd_byte() {
-        assert_eq!(checksum(&[0xff, 0xfe, 0x00, 0x03, 0x01]), [0xfe, 0xfd]);
-    }
 
     proptest! {
         #[test]
