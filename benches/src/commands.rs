@@ -13,7 +13,9 @@ pub const CASE: &str = "commands for all containers";
 /// Pairs of a small host and a four times larger host, each as (networks, containers per network).
 const HOSTS: [[(usize, usize); 2]; 2] = [[(5, 25), (20, 25)], [(50, 2), (200, 2)]];
 /// The commands, in this order. `rm` gets the names of all networks.
-const COMMANDS: [&str; 4] = ["repair", "graph", "prune", "rm --force"];
+const COMMANDS: [&str; 5] = ["status", "repair", "graph", "prune", "rm --force"];
+const UPLINK: &str = "ip link add uplink up type veth peer name switch; ip link set switch up
+    ip address add 192.0.2.10/24 dev uplink; ip route add default via 192.0.2.1";
 
 /// Measures the commands of the `cnm` in a directory, and returns a table.
 ///
@@ -35,6 +37,8 @@ pub fn run(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<String>
 
 fn measure(directory: &Path, (networks, containers): (usize, usize)) -> Result<Vec<Duration>> {
     let host = Host::new(networks * containers).context("make a host")?;
+    // `cnm status` probes the firewall only on a host with an uplink.
+    host.script(UPLINK, "")?;
     let cnm = |line: String| -> Result<Duration> {
         // The output would not fit into a pipe.
         Ok(host.script(&format!("exec {}/cnm {line} >/dev/null", directory.display()), "")?.elapsed)
