@@ -58,7 +58,8 @@ impl Firewall for HostFirewall {
             FirewallSettings::read()?;
         }
 
-        // Looking for contradicting chains lists all chain owners, so an ordinary ADD skips it.
+        // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
+        // of the map `chain_users`, so search only if there is a sign that something has changed.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
