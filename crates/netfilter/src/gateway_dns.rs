@@ -27,7 +27,8 @@ const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 const LATE_INPUT: Hook = Hook::filter(HookPoint::Input, 200);
 /// An output hook that runs before the table `raw` and conntrack.
 const EARLY_OUTPUT: Hook = Hook::filter(HookPoint::Output, -350);
-/// The chain that decides which server gets a packet to a gateway.
+/// The chain that decides whether a DNS query to a gateway address goes to `cnm-resolver` or to another DNS server on
+/// the host.
 const SELECT_SERVER: &str = "select-server";
 /// The chain that rewrites the port of a query.
 const TO_RESOLVER: &str = "to-resolver";
@@ -243,7 +244,8 @@ fn chains(port: u16) -> Vec<Chain> {
     ]
 }
 
-/// Returns the rules for packets to a gateway.
+/// Returns the rules that choose the DNS server for a query to a gateway address. The network's local containers always
+/// get `cnm-resolver`. Other clients get it only if no other server listens on port 53.
 fn select_server(port: u16) -> Vec<Rule> {
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {

@@ -1,5 +1,7 @@
-//! The firewall of the host: nftables, iptables, firewalld, connection tracking. `docs/reference/firewall-rules.md`
-//! describes the rules. This crate knows no configurations and no verbs.
+//! The firewall of the host: nftables, iptables, firewalld, connection tracking.
+//!
+//! Callers pass intents (`model::Intent`), which are requests such as "masquerade this subnet". This crate turns them
+//! into rules, and never reads a network's configuration. `docs/reference/firewall-rules.md` describes the rules.
 
 mod conntrack;
 mod dns_redirection;

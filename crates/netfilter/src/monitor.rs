@@ -20,7 +20,8 @@ const MARKERS: [&[u8]; 3] = [b"cnm ", b"CNM-", b"CNI-"];
 /// How badly a transaction may have affected containers, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FirewallDamage {
-    /// Another firewall has changed. It may drop the packets of containers, or cnm's accept rules may override it.
+    /// Another program's firewall has changed. It may drop the containers' packets, or its new rules may have no effect
+    /// because they come after cnm's accept rules.
     Possible,
     /// Some of cnm's rules or set elements were deleted.
     RulesDeleted,
@@ -41,7 +42,8 @@ pub struct FirewallChange {
 #[derive(Debug)]
 pub struct FirewallMonitor {
     socket: Netlink,
-    /// The damage of the transaction whose end was not read yet.
+    /// The worst damage so far in the current transaction. It is reported when the transaction's last notification
+    /// arrives.
     damage: Option<FirewallDamage>,
     forward_chains: ForwardChains,
 }
@@ -128,14 +130,15 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // ufw has become active.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // A forward chain has changed, so cnm's accept rules may have to move. In cnm's own table, the new rule may
-        // come from a saved ruleset.
+        // In another program's forward chain, cnm's accept rules may have to move after the change. In cnm's own
+        // forward chain, a new rule may mean that a saved ruleset with stale rules was restored.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
             Some(FirewallDamage::Possible)
         }
         // Ignore the table `nat`, in which the reference plugins routinely delete chains.
         _ if is_own || table == "nat" => None,
-        // The table may have become a kill switch, or stopped being one.
+        // A rule that drops every packet was added or deleted. That can change whether the table counts as a VPN's kill
+        // switch, to which cnm adds no accept rules.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,

@@ -27,8 +27,8 @@ fn nodes(family: Family) -> &'static Set {
     if family.is_v6() { &NODES6 } else { &NODES4 }
 }
 
-/// Returns the set of the directly routed `podCIDRs` with the prefix length of `mask`. Each length has its own set,
-/// because the kernel copies all elements of an interval set for each change.
+/// Returns the set for the directly routed `podCIDRs` that have the prefix length of `mask`. One plain set per prefix
+/// length is faster to update than a single interval set, whose elements the kernel copies for each change.
 fn direct(mask: IpNet) -> &'static Set {
     fn sets(version: u8, key: &'static [DataType], bits: u8) -> Vec<Set> {
         (0..=bits).map(|length| Set { table: TABLE, ..set(format!("direct{version}_{length}").leak(), key) }).collect()
@@ -183,7 +183,8 @@ impl PodRules {
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
 
         if let Some(vxlan) = &self.vxlan {
-            // If the tunnel is unused, filter in the input hook, which costs the forwarded packets of pods nothing.
+            // If no node is reached through the tunnel, filter VXLAN packets in the input hook instead of prerouting.
+            // The pods' forwarded packets do not pass the input hook, so the filter does not slow them down.
             let (name, point) =
                 if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
@@ -244,9 +245,9 @@ impl VxlanEndpoint {
         let family = Family::of(self.address);
         let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));
         let mut rules = Vec::new();
-        // While the cluster changes its routing mode, a node with direct routes still receives through the tunnel.
-        // Allow that only for IPv4, where a pod cannot forge its node's address: the kernel does not forward such a
-        // packet.
+        // Accept VXLAN packets even if this node uses only direct routes: while the cluster changes its routing mode,
+        // other nodes may still use the tunnel. This is safe only for IPv4, where a pod cannot pose as its node,
+        // because the kernel does not forward packets that have a local source address.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

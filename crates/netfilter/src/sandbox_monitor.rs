@@ -27,7 +27,8 @@ pub struct SandboxChange {
 #[derive(Debug)]
 pub struct SandboxMonitor {
     socket: Netlink,
-    /// The namespaces with a deletion whose transaction has not ended.
+    /// The netns IDs of the sandboxes in which cnm's rules were deleted by a transaction whose last notification has
+    /// not been read yet.
     damaged: BTreeSet<i32>,
 }
 

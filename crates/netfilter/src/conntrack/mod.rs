@@ -33,7 +33,8 @@ pub(crate) fn delete_misdirected(
 
     delete(redirections, &mut |redirection, flow| {
         let same_port = of_same_ports.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
-        // Keep connections to ingress addresses: they lead to containers that publish the port on other hosts.
+        // Keep a connection that already leads to a valid destination. An ingress address is valid, too: it stands for
+        // a container that publishes the same port on another host.
         if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.0) {
             return Ok(false);
         }
@@ -51,11 +52,14 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
     })
 }
 
-/// Deletes the conntrack entries of the `changed` ingress ports that do not lead to a current container of the port.
+/// Deletes the conntrack entries that still send clients of the `changed` ingress ports to a wrong destination.
+/// `earlier` and `wanted` list each port's containers before and after the change.
 ///
-/// If a container is only in `earlier`, its TCP entries are deleted, too. The client's next packet reaches another
-/// container, whose reset makes the client reconnect. A container on an unreachable host keeps only its established TCP
-/// and SCTP connections. A drained container loses its UDP clients, which might otherwise never leave.
+/// A container that was removed from a port loses all its entries, including TCP. The client's next packet then reaches
+/// another container, whose TCP reset makes the client reconnect.
+///
+/// A container on an unreachable host keeps only its established TCP and SCTP connections. A container on standby (it
+/// gets no new connections) loses its UDP entries, because a UDP client might otherwise never move on.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,
@@ -96,7 +100,8 @@ pub(crate) fn delete_without_target(
                 _ if !PROTOCOLS.contains(&protocol) => false,
                 // The connection was not redirected: it began while the port had no container.
                 address if address == flow.to => own_addresses.contains(address)?,
-                // The rules of an earlier `overlay-agent` process have redirected the connection.
+                // This process does not know the destination. If it is an ingress address (a container on another
+                // host), a previous `overlay-agent` process has chosen it, so the entry is stale.
                 address => is_ingress_address(address),
             };
             if is_misdirected {

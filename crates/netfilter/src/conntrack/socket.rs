@@ -24,7 +24,7 @@ const DELETE: u16 = SUBSYSTEM << 8 | 2;
 /// `struct nfgenmsg`.
 const HEADER: usize = 4;
 
-/// `CTA_*`.
+/// The top-level attributes of a conntrack entry (`CTA_*`).
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const STATUS: u16 = 3;

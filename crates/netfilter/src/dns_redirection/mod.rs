@@ -27,19 +27,20 @@ const fn map(name: &'static str, key: &'static [DataType], value: &'static [Data
     Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous: 0 }
 }
 
-/// Maps address, protocol and port of a query to address and port of the resolver's socket. Only the NAT rules use the
-/// map for packets, but both methods use it to record what is installed.
+/// Maps a DNS query's destination (address, protocol, port) to the resolver's socket (address, port). Only the DNAT
+/// rules look packets up in this map. With the stateless rules, the map merely records what is installed.
 static V4: Set = map("questions4", &[Ipv4, DataType::Protocol, Port], &[Ipv4, Port]);
 static V6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Port]);
 
 /// The addresses whose port 53 is redirected, each with the resolver's UDP socket for it.
 pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
-/// Returns the address of the TCP socket that belongs to the UDP socket at `address`.
+/// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
 ///
-/// A transparent proxy in the sandbox intercepts all TCP connections except to 127.0.0.1 and `::1`. It would connect to
-/// the socket itself, and not recognise responses that are rewritten to come from port 53. So an IPv4 loopback socket
-/// uses 127.0.0.1 for TCP.
+/// The two differ if queries are redirected to an IPv4 loopback address: TCP then uses 127.0.0.1. The reason is that a
+/// transparent proxy in the sandbox intercepts TCP connections to all addresses except 127.0.0.1 and `::1`. The proxy
+/// would connect to the socket's real port, and would not recognise the responses, whose source port is rewritten to
+/// 53.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;

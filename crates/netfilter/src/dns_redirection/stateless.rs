@@ -56,8 +56,9 @@ fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
 }
 
-/// Returns the rule that restores the original destination in the query that an ICMP "port unreachable" quotes. Without
-/// it, clients would wait for their timeout while the resolver is not running.
+/// Returns the rule that rewrites the ICMP error "port unreachable", which the kernel sends while the resolver is not
+/// running. The error quotes the redirected query, so the rule restores the query's original destination. Otherwise the
+/// client would not get the error, and would wait for its timeout.
 fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     const CHECKSUM: Option<u32> = Some(2);

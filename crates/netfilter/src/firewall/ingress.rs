@@ -23,8 +23,8 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the `wanted` ingress ports. `earlier` is the argument of the previous call: connections to containers
-    /// that have been removed since then are deleted.
+    /// Publishes the `wanted` ingress ports. `earlier` is the previous call's `wanted`. If a container has been removed
+    /// from a port since that call, its conntrack entries are deleted.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
@@ -32,7 +32,8 @@ impl HostFirewall {
         conntrack::delete_without_target(&changed, earlier, wanted, self.is_own_address)
     }
 
-    /// Writes the maps from ingress addresses to hosts, by which a bridge sends responses back to the right host.
+    /// Writes the nftables maps with which an overlay's bridge sends a container's responses back to the host that the
+    /// client has connected to.
     pub fn set_ingress_hosts(&mut self, hosts: &[IngressHost]) -> Result<(), KernelError> {
         self.upgrade()?;
         hosts::set(self.required_nft()?, hosts)

@@ -14,7 +14,7 @@ use crate::iptables::tables::has_chain;
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
 
-/// Returns the publications of one backend.
+/// Returns the requests to publish ports (`Intent::Publish`) that select this backend.
 fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
     let publications = intents.iter().filter_map(|intent| match intent {
         Intent::Publish(publication) if publication.backend == backend => Some(publication),
@@ -68,7 +68,7 @@ impl HostFirewall {
         Ok(redirections)
     }
 
-    /// Returns a message for each object that is missing or different.
+    /// Compares an attachment's published ports with the kernel's rules, and returns a message for each difference.
     pub(super) fn compare_ports(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
         let by_nftables = publications(intents, Backend::Nftables);
@@ -85,7 +85,8 @@ impl HostFirewall {
 
         for publication in publications(intents, Backend::Iptables) {
             let missing = iptables::host_ports::compare(self.nft()?, owner, publication)?;
-            // The host may have preferred the other backend when the container was connected.
+            // Missing iptables rules are no fault if nftables publishes the ports: nftables may have been the host's
+            // default backend when the container was connected.
             if !missing.is_empty() && !self.is_published_by_nftables(owner, publication)? {
                 differences.extend(missing);
             }
@@ -112,8 +113,8 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// Deletes the published ports of `network`'s attachments that are not in `valid`. The iptables rules name no
-    /// interface, so they are kept if their container is in `containers`.
+    /// Deletes the published ports of `network`'s attachments that are not in `valid` (GC). An iptables rule identifies
+    /// only the container, not the attachment, so it is kept if its container id is in `containers`.
     pub(super) fn remove_invalid_ports(
         &mut self,
         network: &str,

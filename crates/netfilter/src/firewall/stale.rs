@@ -1,4 +1,7 @@
-//! Lists the owners of all firewall rules, and deletes stale rules: their owner is gone, or has another configuration.
+//! Lists the owners of all firewall rules, and deletes stale rules.
+//!
+//! An owner is the network, endpoint, container or subnet for which a rule was created. A rule is stale if its owner
+//! does not exist any more, or if the owner's configuration has changed.
 
 use std::collections::HashSet;
 
@@ -75,7 +78,8 @@ impl HostFirewall {
         errors.into_result()
     }
 
-    /// Returns a message for each chain that contradicts the intents.
+    /// Returns a message for each chain that is left from the network's earlier configuration, and contradicts the
+    /// rules that the plugin requests in `intents`.
     pub(super) fn find_contradictions(
         &mut self,
         owner: &Owner,
@@ -106,8 +110,9 @@ impl HostFirewall {
             }
         }
 
-        // Rules from `iptables-restore` cannot be recognised as loaded, and may open ports that must stay closed. So
-        // assume that rules were loaded whenever `acceptPublishedPorts` is false.
+        // This flag makes ADD search for stale rules that were restored from a saved ruleset. Rules that
+        // `iptables-restore` has restored look like current rules, and may open ports that must stay closed. So always
+        // search if `acceptPublishedPorts` is false.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_met_loaded_rules |= all.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -126,8 +131,8 @@ impl HostFirewall {
     }
 }
 
-/// Returns the subnets that have accept rules in other programs' chains, but no record in `inet cnm`. The caller passes
-/// the comments of the iptables rules in `comments`.
+/// Returns the subnets whose accept rules are orphaned: the rules exist in other programs' chains, but the empty chain
+/// in `inet cnm` that records them is gone. `comments` holds the comments of the accept rules in iptables.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));

@@ -26,8 +26,8 @@ pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwardin
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Returns the forwarding intents with the iptables backend. For nftables and firewalld, [`Required`] covers
-/// everything.
+/// Returns the `firewall` plugin's requests that select the iptables backend. The nftables and firewalld backends need
+/// no separate handling, because [`Required`] lists all their objects.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
@@ -73,20 +73,21 @@ impl HostFirewall {
         }
     }
 
-    /// Whether the accept rules may be changed by `iptables-save` and `iptables-restore`. Reading and writing are then
-    /// separate steps, which need the exclusive host lock.
+    /// Whether cnm may have to run `iptables-save` and `iptables-restore` to change the accept rules. The caller then
+    /// needs the exclusive host lock, so that no other plugin changes the rules between the two commands.
     pub(crate) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
         }
         let intents = self.with_backends(intents);
-        // The accept rules do not depend on the owner.
+        // Pass an empty network name, container id and interface name: the accept rules do not depend on them.
         let accepts = Required::of(&Owner::new("", "", ""), &intents).accepts();
         forwardings_by_iptables(&intents).next().is_some()
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Applies the recorded `acceptPublishedPorts` to all accept rules of a network, including the rules of its driver.
+    /// Makes all accept rules of a network follow its `acceptPublishedPorts`. This includes the rules that its driver
+    /// (such as `bridge`) has created, because a driver cannot see this key of the `firewall` plugin.
     pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
@@ -127,14 +128,15 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns a message for each object that is missing or different.
+    /// Compares the rules that the `firewall` plugin requires with the kernel's rules, and returns a message for each
+    /// difference.
     pub(crate) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = self.compare_nftables(owner, intents)?;
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the rules in other tables, because old attachments have no record
-                // chain.
+                // COMPAT(0.1.0-beta): that release did not create the empty chain in `inet cnm` that records the accept
+                // rules. So do not require that chain, and compare only the rules in other programs' tables.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
@@ -234,8 +236,8 @@ impl HostFirewall {
         {
             errors.add(zones::remove_leaving(nft, network));
             if errors.is_empty() {
-                // Delete these elements last: after a failure, the next DEL or GC needs them to find the remaining
-                // rules.
+                // Delete the endpoints from the set `firewall_owners` last, and only on success. After a failure, the
+                // next DEL or GC learns from this set that rules remain.
                 errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
             }
         }

@@ -42,10 +42,11 @@ const UFW_DEFAULT: [&str; 3] = ["after-logging-forward", "reject-forward", "trac
 /// Lists the effects of a chain's rules, by the name of the chain.
 pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>, KernelError>;
 
-/// Where the default of a chain begins, and what it does.
+/// A chain's default: its first rule that refuses every packet, or else its policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
-    /// The index of the default's first rule. cnm inserts its accept rules at this position.
+    /// The index at which the chain's explicit rules end and its default (catch-all rule or policy) begins. cnm inserts
+    /// its accept rules at this position.
     pub(crate) start: usize,
     /// Whether the default drops or rejects packets.
     pub(crate) refuses: bool,
@@ -87,8 +88,8 @@ impl ChainDefault {
     }
 }
 
-/// Returns the effect of an unconditional jump to a chain. A jump to an empty chain counts as an explicit rule, because
-/// bans may be added to the chain later.
+/// Returns the effect of an unconditional jump to a chain. A jump to an empty chain counts as an explicit rule, so that
+/// cnm's accept rules stay after it: a tool like fail2ban may add bans to that chain later.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));

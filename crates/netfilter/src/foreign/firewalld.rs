@@ -58,7 +58,8 @@ impl Member {
         }
     }
 
-    /// Calls the method for this kind of member: `add` is `addSource` or `addInterface`.
+    /// Calls firewalld's D-Bus method for a source or an interface. For example, the verb `add` becomes `addSource` or
+    /// `addInterface`.
     fn call(&self, verb: &str, zone: Option<&str>) -> Result<String, KernelError> {
         let kind = if matches!(self, Self::Source(_)) { "Source" } else { "Interface" };
         let name = self.name();
@@ -72,7 +73,7 @@ impl fmt::Display for Member {
     }
 }
 
-/// The members that a network needs in a firewalld zone.
+/// The subnets and interfaces that a network needs in a firewalld zone.
 #[derive(Debug)]
 pub(crate) struct ZoneMembers {
     pub(crate) network: String,

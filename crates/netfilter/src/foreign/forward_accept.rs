@@ -9,7 +9,8 @@ use model::{Family, Intent, OwnerTag};
 pub(crate) const FORWARD: &str = "FORWARD";
 /// The reference plugin's chain with accept rules. `FORWARD` jumps to it.
 pub(crate) const CNI_FORWARD: &str = "CNI-FORWARD";
-/// A chain of iptables that exists only while ufw is active. `ufw disable` leaves its jumps in `FORWARD`.
+/// An iptables chain that exists only while ufw is active. ufw's jumps in `FORWARD` are no such evidence, because
+/// `ufw disable` leaves them in place.
 pub(crate) const UFW_CHAIN: &str = "ufw-user-forward";
 pub(crate) const UFW6_CHAIN: &str = "ufw6-user-forward";
 /// Comment of the rule that jumps from `FORWARD` to [`CNI_FORWARD`].
@@ -17,7 +18,8 @@ pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
 pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 
-/// The prefix of the comment on cnm's accept rules. The rest of the comment is the name of their record chain.
+/// The prefix of the comment on cnm's accept rules, as in `cnm accept-cni0-10.1.2.0/24`. The rest is the name of the
+/// empty chain in `inet cnm` that records the rules.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The accept rules for one subnet. All endpoints in it share them.
@@ -30,8 +32,8 @@ pub(crate) struct ForwardAccept {
     /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
     /// everywhere except in a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The names of the chains whose existence records `acceptPublishedPorts` for the subnet, each with the value that
-    /// it stands for.
+    /// The chain names to look up to learn the subnet's `acceptPublishedPorts`, each with the value that it stands for.
+    /// cnm stores that value in the kernel by creating an empty chain with one of these names.
     pub(crate) setting_chains: Vec<(String, bool)>,
     /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
     /// the reference plugin.
@@ -82,7 +84,7 @@ impl ForwardAccept {
     }
 }
 
-/// Whether a plugin's intents need accept rules.
+/// Whether a plugin requests anything that needs accept rules in other programs' firewalls.
 pub(crate) fn has_accept_rules(intents: &[Intent]) -> bool {
     intents.iter().any(|intent| matches!(intent, Intent::Forward(_) | Intent::Inbound { .. } | Intent::Ingress { .. }))
 }

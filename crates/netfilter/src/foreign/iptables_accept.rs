@@ -99,7 +99,8 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
     Ok(differences)
 }
 
-/// Compares the accept rules of one variant and family. `uses` has [`Tables::count_uses`] for each subnet's chain.
+/// Returns a message for each missing or wrong accept rule in one iptables variant (nft or legacy) and address family.
+/// `uses` holds a count for each subnet's chain: its rules plus the jumps to it.
 fn find_differences(
     tables: &mut Tables<'_>,
     forward: &Forward,
@@ -160,7 +161,7 @@ type PlanSubnets<'a> = dyn Fn(&mut Tables<'_>, &[&ForwardAccept]) -> Result<Vec<
 /// Whether a subnet had accept rules before the current call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubnetState {
-    /// The subnet gets its first endpoint, or its records were loaded from a saved ruleset.
+    /// The subnet gets its first endpoint, or its chains in `inet cnm` were restored from a saved ruleset (`nft -f`).
     New,
     /// An earlier ADD has set up the subnet.
     Known,
@@ -200,7 +201,8 @@ fn create_missing(
     correct(tables, accepts, if needs_cni_forward { entry_rules(admin).into() } else { Vec::new() })
 }
 
-/// Plans the changes that create or correct the subnets' accept rules, and create the missing `entry` rules.
+/// Plans the changes that create or correct the subnets' accept rules. `entry` holds the jumps to `CNI-FORWARD` and to
+/// the administrator's chain, which are also created if they are missing.
 pub(crate) fn correct(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
@@ -227,7 +229,8 @@ pub(crate) fn list_comments(tables: &mut Tables<'_>) -> Result<Vec<String>, Kern
     Ok(comments)
 }
 
-/// Deletes the rules from the legacy variant, and returns the steps that delete them from the nf_tables variant.
+/// Deletes the subnets' accept rules from `iptables-legacy` at once. For `iptables-nft`, returns the deletions as steps
+/// for the caller's transaction.
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     for (family, family_accepts) in by_family(accepts) {
         let mut iptables = Iptables::new(Program { variant: Variant::Legacy, family }, None);

@@ -27,11 +27,11 @@ use crate::upgrade::allow_lists::has_old_allow_list;
 /// The chain that jumps to the `CNM-IN-…` chain of each subnet.
 pub(crate) const INBOUND: &str = "CNM-INBOUND";
 
-/// The rules and the default of the iptables chain `FORWARD`.
+/// The iptables chain `FORWARD`: its rules, and what it does with packets that no explicit rule matches.
 pub(crate) struct Forward {
     pub(crate) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
-    /// Whether ufw is active, if the caller has asked the kernel already.
+    /// Whether ufw is active. `None` if that has not been looked up yet.
     pub(crate) has_ufw: Option<bool>,
 }
 
@@ -56,7 +56,8 @@ impl Forward {
     ) -> Result<Self, KernelError> {
         let effect = |ListedRule { rule, .. }: &ListedRule| match rule.jump() {
             Some(INBOUND) => Effect::Accept,
-            // Do not follow this jump: CNI-FORWARD can be long, and is never the default.
+            // Do not list the rules of CNI-FORWARD: the chain can be long, and it never holds the catch-all drop rule
+            // that this function looks for.
             Some(CNI_FORWARD) => Effect::Other,
             _ => rule.effect(),
         };
@@ -102,7 +103,8 @@ impl Forward {
 
             needs_jump = true;
             let rules = required_rules(accept);
-            // COMPAT(0.3.0): keep the RETURN rules for ufw's allow-lists. Deleting them would open ports.
+            // COMPAT(0.3.0): that release added RETURN rules for ports that ufw allows only from certain sources.
+            // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
@@ -124,7 +126,8 @@ impl Forward {
         }
 
         let problem = match self.position(INBOUND) {
-            // If a rule before CNI-FORWARD drops all packets, no response gets out. Do not let the requests in either.
+            // A rule before the jump to CNI-FORWARD drops all packets, including the containers' responses. Accepting
+            // inbound connections would be useless, so do not add or move the jump to CNM-INBOUND.
             _ if self.position(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
@@ -170,7 +173,8 @@ impl Forward {
         RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) }
     }
 
-    /// Returns the subnets whose new connections cnm accepts before the default.
+    /// Returns the subnets to which cnm's rules accept new connections before the policy or catch-all rule of `FORWARD`
+    /// can drop them.
     pub(crate) fn opened_subnets(&self, tables: &mut Tables<'_>) -> Result<Vec<IpNet>, KernelError> {
         let mut subnets = Vec::new();
         if self.position(INBOUND).is_some_and(|index| index < self.default.start) {
@@ -191,7 +195,7 @@ pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
 /// Whether ufw is active in this variant of iptables. For IPv6, ufw's IPv4 chain counts, too: with `IPV6=no`, ufw sets
 /// the IPv6 policy but creates no IPv6 chain.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
-    // While ufw is stopping, its IPv6 chain outlives its IPv4 chain.
+    // Check the IPv6 chain, too: while ufw is stopping, that chain still exists after the IPv4 chain is deleted.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {
         return Ok(true);
     }

@@ -23,7 +23,7 @@ pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The output chains of the same table, which show whether the table is a kill switch.
+    /// The output chains of the same table. If one of them drops by default, the table counts as a VPN's kill switch.
     outputs: Vec<ListedChain>,
 }
 
@@ -42,7 +42,7 @@ impl ForwardChain {
         Ok(forwarding.collect())
     }
 
-    /// Lists the chain's rules, and finds its default for the packets of a family.
+    /// Lists the chain's rules, and finds out what it does with packets of this family that no explicit rule matches.
     pub(crate) fn read(&self, nft: &mut Nft, family: Family) -> Result<(Vec<ListedRule>, ChainDefault), KernelError> {
         read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
     }
@@ -102,7 +102,8 @@ fn read_chain(
     Ok((rules, default))
 }
 
-/// The number of a subnet's accept rules in a chain, if its published ports are closed.
+/// How many accept rules a subnet has in a chain if `acceptPublishedPorts` is false: one for outgoing packets, and one
+/// for their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
 /// Returns a message for each chain whose accept rules differ, and the steps that correct them. This lists all
@@ -179,7 +180,8 @@ fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
         Some(device) => (Rule::default().iifname(device), Rule::default().oifname(device)),
         None => (Rule::default(), Rule::default()),
     };
-    // In a table of one family, nft(8) 1.0.6 aborts when it lists a rule that compares the family.
+    // Match `meta nfproto` only in an `inet` table. nft(8) 1.0.6 aborts when it lists this match in an `ip` or `ip6`
+    // table.
     if table == TableFamily::Inet {
         from = from.family(family);
         to = to.family(family);

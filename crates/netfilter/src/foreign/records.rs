@@ -1,5 +1,8 @@
-//! Records which subnets need accept rules in other programs' firewalls. A record is an empty chain in `inet cnm` whose
-//! name describes the rules, such as `accept-cni0-10.1.2.0/24`. The rules are deleted with the record's last owner.
+//! Records which subnets need accept rules in other programs' firewalls.
+//!
+//! A record is an empty chain in `inet cnm` whose name describes the rules, such as `accept-cni0-10.1.2.0/24`. Options
+//! follow as a suffix, such as `//outbound`. The record's owners are the networks or endpoints that need the rules.
+//! When the last owner is removed, the record and the rules are deleted.
 
 use std::slice::Iter;
 
@@ -14,8 +17,8 @@ use crate::nftables::features::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// An empty chain that records that a subnet needs a [`ForwardAccept`]. No packet passes it. `chain_users` lists its
-/// owners.
+/// An empty chain that records that a subnet needs accept rules in other programs' firewalls. No packet passes it. The
+/// map `chain_users` lists the networks and endpoints that need the rules.
 pub(crate) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
@@ -26,23 +29,25 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
 };
 /// An empty chain like [`ACCEPT`], for a [`ForwardAccept`] that also accepts new connections to the subnet.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// An empty chain like [`ACCEPT`], for an attachment with the iptables backend. The rules in iptables belong to the
-/// attachment.
+/// An empty chain like [`ACCEPT`], for an attachment with the iptables backend. It records only the accept rules in
+/// other programs' nftables tables, because the attachment has its own rules in iptables.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
-/// The arguments in a record's name that stand for `acceptPublishedPorts`: `outbound` for false, `published` for true.
+/// The chain name suffixes that store `acceptPublishedPorts`: `//outbound` for false, `//published` for true.
 const OUTBOUND: &str = "outbound";
 const PUBLISHED: &str = "published";
-/// The argument in a record's name that puts all of its accept rules after the host's explicit rules.
+/// The chain name suffix (`//last`) for a subnet whose accept rules must all come after the host's explicit rules, even
+/// the rules for outgoing packets.
 const LAST: &str = "last";
 
-/// Returns the record for [`Intent::AcceptRouted`](model::Intent).
+/// Returns the empty chain that records the accept rules of a routed subnet ([`Intent::AcceptRouted`](model::Intent)).
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
 }
 
-/// Returns the accept rules that a chain records, or `None` if the chain is not a record.
+/// Returns the accept rules that a chain name like `accept-cni0-10.1.2.0/24` describes. `None` for other kinds of
+/// chains.
 pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     if chain.kind.scope != Scope::AnySubnet {
         return None;
@@ -64,15 +69,18 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     })
 }
 
-/// Returns a copy of `accepts` in which an unset `acceptPublishedPorts` has the network's value, or else the host's. A
-/// driver does not see the configuration of the plugin `firewall`, so the network's value is read from that plugin's
-/// record.
+/// Returns a copy of `accepts` with `acceptPublishedPorts` filled in where it is unset: from the network, or else from
+/// the host's settings.
+///
+/// The key belongs to the `firewall` plugin, whose configuration a driver like `bridge` does not see. So the network's
+/// value is read from the kernel, where `firewall` has stored it in a chain name.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
     let replies = nft.ask(&setting_requests(accepts))?.replies;
     with_settings_from_replies(nft, accepts, &mut replies.iter())
 }
 
-/// Returns the requests for the chains whose existence records `acceptPublishedPorts`.
+/// Returns the netlink requests that read `acceptPublishedPorts` from the kernel. The value is stored in a chain's
+/// name, so there is one request for each possible name.
 pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Request::Chain(INET, name)).collect()
 }
@@ -95,8 +103,8 @@ pub(crate) fn with_settings_from_replies(
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // The network's records are named after its subnet, not after the ingress addresses. Find them by the
-            // interface.
+            // These rules are for the ingress address range, but the chain that stores `acceptPublishedPorts` is named
+            // after the network's own subnet. So find that chain by the interface name.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
             of_network = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -129,8 +137,8 @@ pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, Kern
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
 }
 
-/// Returns the records for an attachment with the iptables backend, which needs accept rules in other nftables tables,
-/// too.
+/// Returns the empty chains that record the accept rules of an attachment with the iptables backend. Such an attachment
+/// also needs accept rules in other programs' nftables tables, which could otherwise drop its packets.
 pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain> {
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
@@ -142,7 +150,8 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
         .with_arguments(argument.map(str::to_owned))
 }
 
-/// Returns the shared chains for an attachment: its ingress policy, and a record for each address.
+/// Returns the chains that the `firewall` plugin needs for an attachment: one for its `ingressPolicy`, and for each
+/// address an empty chain that records its accept rules.
 pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {

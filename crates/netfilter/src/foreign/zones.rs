@@ -3,6 +3,10 @@
 //! A call to firewalld takes longer than the rest of an ADD, so cnm calls it once per subnet, and again after a reload
 //! of firewalld. A call can take many seconds, so it never runs under the host lock. Each zone member has its own lock
 //! instead.
+//!
+//! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` (`ZONED`) has an element for
+//! each member that cnm has added. Removal takes two steps, so that it survives SIGKILL. First, the transaction that
+//! deletes the network's rules marks the element as "leaving". Then cnm calls firewalld, and deletes the element.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +27,15 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 const ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>` on an element of [`ZONED`]. Elements from 0.1.0 have no comment.
 const ZONE_COMMENT: &str = "zone ";
-/// The prefix of the comment `leaving <network hash> <member> <zone>`. It marks an element whose member the network has
-/// yet to remove from the zone.
+/// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
+/// means that the subnet or interface still has to be removed from its firewalld zone.
 const LEAVING_COMMENT: &str = "leaving ";
-/// A bit that is set in the table handle in a leaving element's key, so that ADD's look-up misses the element.
+/// A bit that is set in the key of a `firewalld_subnets` element while its subnet awaits removal from the zone. ADD
+/// looks up the key without this bit, finds nothing, and so adds the subnet to the zone again.
 const LEAVING_HANDLE: u32 = 1 << 31;
 
-/// Caches which members firewalld has reported as missing. A change of a zone also changes firewalld's table, and so
-/// invalidates the cache.
+/// Caches which subnets and interfaces firewalld has reported as missing from their zone. The cache is valid until the
+/// nftables ruleset changes. That is enough, because firewalld changes its nftables table whenever a zone changes.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
 
 /// Returns the configured zone, and whether the configuration explicitly selects the firewalld backend.
@@ -55,7 +60,7 @@ fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
     subnets.chain(bridges.into_iter().map(Member::Interface)).collect()
 }
 
-/// Whether the packets that a bridge forwards pass the chains for routed packets.
+/// Whether bridged packets pass the IP firewall: `bridge-nf-call-iptables` or `bridge-nf-call-ip6tables` is on.
 fn filters_bridged_packets() -> bool {
     ["iptables", "ip6tables"].iter().any(|name| {
         let value = std::fs::read(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"));
@@ -64,7 +69,8 @@ fn filters_bridged_packets() -> bool {
 }
 
 impl HostFirewall {
-    /// Notes the subnets for [`HostFirewall::add_planned_members`]. `table` is the reply to [`FIREWALLD_REQUEST`].
+    /// Remembers which subnets [`HostFirewall::add_planned_members`] must add to the firewalld zone after the host lock
+    /// is released. `table` is the kernel's reply to the look-up of firewalld's nftables table.
     pub(crate) fn plan_zone(
         &mut self,
         network: &str,
@@ -75,7 +81,8 @@ impl HostFirewall {
         let (zone, is_demanded) = zone(intents);
         let handle = match table.and_then(Reply::table) {
             Some(handle) => handle,
-            // firewalld has no table if its own backend is iptables.
+            // The configuration selects firewalld, so use it although it has no nftables table: firewalld may run with
+            // its own iptables backend.
             None if is_demanded => 0,
             None => return,
         };
@@ -87,7 +94,8 @@ impl HostFirewall {
         });
     }
 
-    /// Adds the members that the last `install` has planned to their zone, unless they were added before.
+    /// Adds the subnets and interfaces that the last `install` needs to their firewalld zone, unless cnm has already
+    /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
@@ -142,16 +150,19 @@ impl HostFirewall {
     }
 }
 
-/// Whether the reply is an element of [`ZONED`] that proves that its member is in the zone. An element from a saved
-/// ruleset proves nothing: after a reboot, firewalld's new table can have the same handle.
+/// Whether a look-up in [`ZONED`] proves that a subnet or interface is in its firewalld zone.
+///
+/// Only an element that cnm has written itself counts. An element that `nft -f` has restored may date from before a
+/// reboot, in which firewalld has forgotten the subnet.
 fn is_added(reply: &Reply) -> bool {
     matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
 
-/// Adds a member to the zone in the element's comment, and records the element in [`ZONED`]. The caller must hold the
-/// member's lock.
+/// Adds a subnet or interface to the firewalld zone that `element`'s comment names, then adds `element` to [`ZONED`].
+/// The caller must hold `lock_zone_member` for this member.
 fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
-    // A killed DEL may have left the member in another zone, and firewalld does not move members between zones.
+    // A DEL that was killed may have left the subnet or interface in another zone. Remove it from that zone first,
+    // because firewalld refuses to add it to a second zone.
     let zone = zone_of(element);
     for other in leaving_zones(&elements_of(nft, member)?).into_iter().filter(|other| *other != zone) {
         firewalld::remove(other, member)?;
@@ -202,13 +213,13 @@ fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelErr
     Ok(elements)
 }
 
-/// Returns the zone to which the member of an element was added. Empty if that is unknown.
+/// Returns the firewalld zone that the comment of a `firewalld_subnets` element names, or an empty string.
 fn zone_of(element: &Element) -> &str {
     element.comment.strip_prefix(ZONE_COMMENT).unwrap_or_default()
 }
 
-/// Returns the element that replaces `element` to mark its member as leaving, until DEL or GC has removed the member
-/// from the zone.
+/// Returns a replacement for an element of `firewalld_subnets`. The replacement records that DEL or GC still has to
+/// remove the subnet or interface from its firewalld zone.
 fn leaving_element(element: &Element, network: &str, member: &Member) -> Element {
     let handle = element.key.first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
     let network = OwnerTag::network_hash(network);
@@ -233,13 +244,14 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// Returns the zones from which the members of these elements have yet to be removed.
+/// Returns the firewalld zones for which the given `firewalld_subnets` elements record a pending removal.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(Leaving::parse).map(|leaving| leaving.zone).collect()
 }
 
-/// Returns the steps that mark the zone members of deleted accept rules as leaving. The steps belong in the transaction
-/// that deletes the rules, so that [`remove_leaving`] finds the members even after SIGKILL.
+/// Returns the steps that mark the subnets and interfaces of `accepts` for removal from their firewalld zone. Commit
+/// them in the transaction that deletes the accept rules, so that a later [`remove_leaving`] can finish the removal
+/// even if this process is killed.
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let mut leaving = BTreeSet::from_iter(members(accepts));
@@ -248,7 +260,8 @@ pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
         return Ok(Vec::new());
     }
 
-    // Another network may have the same subnet, on another bridge or by another backend.
+    // Keep a subnet in the zone while another network needs it. That network may use the same subnet on another bridge,
+    // or with another backend.
     let mut remaining_accepts = existing_accepts(nft)?;
     remaining_accepts.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
     let staying = members(&remaining_accepts);
@@ -266,8 +279,8 @@ pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
     Ok(steps)
 }
 
-/// Removes the members that `network` has marked as leaving from their zones. Skips other networks' members, so that a
-/// slow firewalld delays only this network.
+/// Removes from firewalld the subnets and interfaces that `network` has marked for removal. Skips the pending removals
+/// of other networks, so that a slow firewalld delays only the network concerned.
 pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let elements = nft.elements(&[&ZONED])?;
     let hash = OwnerTag::network_hash(network);
@@ -280,11 +293,12 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
     errors.into_result()
 }
 
-/// Removes a member from the zones that it is marked as leaving, and deletes the marks. The caller must hold the
-/// member's lock.
+/// Removes a subnet or interface from each firewalld zone with a pending removal, then deletes the set elements that
+/// record these removals. The caller must hold `lock_zone_member` for this member.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // An older version or a saved ruleset can add a member again without deleting its leaving element.
+    // The pending removal may be obsolete: an older cnm or a restored ruleset can add the subnet again without
+    // cancelling the removal. Then keep the subnet in the zone if accept rules still need it.
     let is_added = elements.iter().any(|element| Leaving::parse(element).is_none());
     let is_needed = is_added && members(&existing_accepts(nft)?).contains(member);
 

@@ -19,9 +19,10 @@ use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, cha
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
 use crate::wire::{Nft, Reply, Request, Verdict};
 
-/// The chain that says who owns an address.
+/// The chain that records which attachment has which address: one rule per address, with the attachment in its comment.
+/// No packet passes the chain.
 const OWNERS: &str = "CNM-FORWARD";
-/// The chains of the ingress policies.
+/// The chains that implement the key `ingressPolicy`, which isolates bridges from each other.
 const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
 
@@ -106,7 +107,8 @@ impl FamilyForwarding<'_> {
 
     /// Compares the rules that accept connections to the attachment's published ports, and plans their correction.
     fn correct_inbound(&self, tables: &mut Tables<'_>, outdated: OutdatedRules) -> Result<Correction, KernelError> {
-        // The caller reports invalid settings, after the ingress policy is restored.
+        // Do not fail here if the host's firewall settings are invalid, so that a repair still restores the rules for
+        // `ingressPolicy`. The caller reports the error afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
         if iptables_inbound::is_forbidden(self.family)? {
@@ -121,7 +123,8 @@ impl FamilyForwarding<'_> {
             return Ok(correction);
         }
 
-        // COMPAT(0.2.0): these rules open published ports before the host's own rules can block them.
+        // COMPAT(0.2.0): delete that release's accept rules from CNI-FORWARD. They open published ports before the
+        // host's own rules can block them.
         for (address, rule) in outdated_address_rules(tables)? {
             if !self.addresses().any(|attached| attached == address) {
                 continue;
@@ -175,8 +178,8 @@ fn source(rule: &Rule) -> Option<IpNet> {
     rule.source.as_ref().map(|source| source.value)
 }
 
-/// Plans to delete the rules of the owners that `to_remove` selects, and the reference plugin's rules for the `known`
-/// attachments.
+/// Plans to delete the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name
+/// no attachment, so they are found by the addresses in `known`.
 fn delete(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -186,7 +189,7 @@ fn delete(
     let (removed, kept): (Vec<_>, Vec<_>) =
         tables.rules(FILTER, OWNERS, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
 
-    // The address may belong to another attachment by now.
+    // Keep the rules for an address that has meanwhile been assigned to another attachment.
     let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
     let addresses = removed.iter().filter_map(|record| source(&record.rule));
     let addresses = addresses.chain(known.iter().flat_map(FamilyForwarding::addresses));
@@ -203,8 +206,8 @@ fn delete(
         .into_iter()
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
 
-    // The reference plugin's attachments are not in OWNERS, so their bridge is unknown. Keep all ingress policies while
-    // such an attachment exists.
+    // cnm does not know on which bridge the reference plugin's attachments are, because CNM-FORWARD does not list them.
+    // They could need any bridge's `ingressPolicy` rules, so keep all these rules while one of them exists.
     let has_unknown = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
@@ -224,8 +227,8 @@ fn delete(
     Ok(changes)
 }
 
-/// Returns the ingress policy rules that become unused: their bridge belongs to a `known` attachment or a `removed`
-/// owner, and to no `kept` owner.
+/// Returns the `ingressPolicy` rules of the bridges that lose their last attachment. `known` and `removed` describe the
+/// attachments that are being deleted, and `kept` the attachments that stay.
 fn unused_policies(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
@@ -290,7 +293,8 @@ pub(crate) fn is_by_reference(
     Ok(true)
 }
 
-/// The requests whose replies [`find`] needs: whether the nf_tables variant has the chains, IPv4 before IPv6.
+/// The netlink requests for [`find`]. They ask whether `iptables-nft` has the chains `CNM-FORWARD` and `CNI-FORWARD`,
+/// each for IPv4 and IPv6.
 pub(crate) const REQUESTS: [Request<'static>; 4] = [
     Request::Chain(nft_table(Family::V4, FILTER), OWNERS),
     Request::Chain(nft_table(Family::V6, FILTER), OWNERS),
@@ -298,8 +302,8 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
     Request::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
-/// Returns the variants of iptables that may hold forwarding rules. The reference plugin's rules name no owner, so they
-/// are searched only in families with a `known` address.
+/// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete. The reference plugin's rules
+/// can be found only by address, so they count only in an address family for which `known` has an address.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
     replies: &[Reply],
@@ -320,8 +324,8 @@ pub(crate) fn find(
     Ok(with_rules(in_nft, FILTER))
 }
 
-/// Deletes the rules of the owners that `to_remove` selects, and the reference plugin's rules for the `known`
-/// attachments.
+/// Deletes the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name no
+/// attachment, so they are found by the addresses in `known`.
 pub(crate) fn remove(
     nft: Option<&mut Nft>,
     programs: &[Program],

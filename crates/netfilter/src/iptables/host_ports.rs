@@ -56,7 +56,7 @@ fn hash(owner: &Owner) -> String {
     owner.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
 }
 
-/// Plans the rules for one publication.
+/// Plans the iptables rules for the published ports of one container address.
 struct Planner<'a> {
     owner: &'a Owner,
     publication: &'a Publication,
@@ -119,7 +119,8 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         let mut loopback = Some(self.loopback_rule());
         for port in self.ports() {
-            // Put the loopback rule after the ports with a hostIP, which come first and may name a loopback address.
+            // The loopback rule exempts addresses like 127.0.0.53 from DNAT. A port's hostIP may be such an address, so
+            // put the rule after the ports with a hostIP, which are sorted first.
             if port.address().is_none() {
                 rules.extend(loopback.take());
             }
@@ -129,7 +130,8 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // Without a default route, the loopback rule is always needed, because its comment records that fact.
+        // The loopback rule's comment also records that this network gives the container no default route. So add the
+        // rule in that case even if no port has needed it.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }
@@ -200,7 +202,8 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
-        // Outside clients take the first jump, which should lead to a network with a default route.
+        // If a container publishes a port on several networks, the first jump gets the outside clients. Put this
+        // network's jump first if only this network gives the container a default route for its responses.
         let first = has_default_route
             && !other_networks.is_taken
             && !other_networks.redirections.is_empty()
@@ -232,8 +235,10 @@ impl<'a> Planner<'a> {
         Ok((changes, other_networks.redirections))
     }
 
-    /// Finds the rules that publish the same ports on the container's other networks. Fails if another container has
-    /// one of the ports, unless the publication may wait for it, or either side has conditions.
+    /// Finds the rules that publish the same ports on the container's other networks.
+    ///
+    /// Fails if another container already publishes one of the ports. That is no error if `may_wait` lets this
+    /// container queue for the port, or if one of the two containers has `conditionsV4` or `conditionsV6`.
     fn other_networks(&self, tables: &mut Tables<'_>) -> Result<OtherNetworks, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
         for port in self.ports() {
@@ -291,7 +296,8 @@ impl<'a> Planner<'a> {
     /// Returns the required rules that do not exist.
     fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
         let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
-        // The reference plugin does not create the rule for loopback addresses.
+        // Do not require the RETURN rule for loopback addresses: it is missing if the reference plugin has created the
+        // chain.
         missing.retain(|one| one.rule.target != Some(Target::Return));
         if !self.publication.conditions.is_empty() {
             // iptables normalises the conditions when it prints them, so compare jumps only by protocol and ports.
@@ -364,7 +370,7 @@ fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -
     let prefix = format!("dnat name: {network:?} id: \"");
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
-        // Rules of other programs may have such a comment, too.
+        // Also check that the rule jumps to the container's chain: another program's rule may have a similar comment.
         Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&chain_of(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
@@ -420,7 +426,8 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &chain_of(&owner), &|_| true)?;
-        // The reference plugin does not create the rule for loopback addresses.
+        // Only cnm creates the RETURN rule for loopback addresses, so this rule distinguishes cnm's chains from the
+        // reference plugin's chains.
         let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {

@@ -39,7 +39,7 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
     let mut nft = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
         if let Some(condition) = device {
-            // Without the NUL at the end, all names that begin like this would match.
+            // Compare the terminating NUL, too. Otherwise the rule would match every interface name with this prefix.
             nft = nft.compare(selector, operator(condition), [condition.value.as_bytes(), &[0]].concat());
         }
     }
@@ -217,14 +217,15 @@ impl<'a> Parser<'a> {
             _ => selector == loaded,
         };
 
-        // Older versions of iptables load the protocol from the header.
+        // Older versions of iptables encode `-p` as a load of the IP header's protocol field, not as `meta l4proto`.
         let protocol =
             Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 6 } else { 9 }, length: 1 };
         if loaded == Selector::MARK && !not {
             let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
             rule.matches.push(Match::Mark(number(bytes)?, mask.map_or(Some(u32::MAX), number)?));
         } else if let Selector::Ct(_) = loaded {
-            // nft(8) writes these forms when it loads its own listing of the rules of iptables.
+            // Saving and restoring the ruleset with nft(8) turns iptables' `-m conntrack` into a native `ct state` or
+            // `ct status` match. Such a match is encoded as `value & mask != 0`, so reject any other comparison.
             if !not || bytes != [0; 4] {
                 return None;
             }

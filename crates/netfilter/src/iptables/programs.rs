@@ -31,7 +31,8 @@ impl Program {
     pub(crate) fn default(family: Family) -> Self {
         let this = Self { variant: Variant::Default, family };
         let file = this.find("restore").ok().and_then(|path| path.canonicalize().ok());
-        // Each variant is a multi-call binary. Any other file name means a wrapper.
+        // Recognise the variant by the multi-call binary to which `iptables-restore` links. Any other file is
+        // treated as a wrapper script.
         let variant = match file.as_ref().and_then(|file| file.file_name()?.to_str()) {
             Some("xtables-nft-multi") => Variant::Nft,
             Some("xtables-legacy-multi") => Variant::Legacy,

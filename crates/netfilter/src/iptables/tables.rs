@@ -63,12 +63,12 @@ impl Display for RequiredRule {
     }
 }
 
-/// The rules that exist in one variant and family.
+/// The existing rules of one iptables variant (nft or legacy) and address family.
 #[derive(Debug)]
 pub(crate) enum Tables<'a> {
     /// Each chain is read by netlink when it is needed.
     Netlink { nft: &'a mut Nft, family: Family },
-    /// What `iptables-save` has printed: chains, and rules with the names of their tables.
+    /// The parsed output of `iptables-save`: the chains, and each rule with the name of its table.
     Saved { chains: Vec<SavedChain<'a>>, rules: Vec<(&'a str, ListedRule)> },
 }
 
@@ -259,7 +259,7 @@ fn chain_state(
     Ok(nft.ask(&[Request::Chain(nft_table(family, table), name)])?.replies[0].chain())
 }
 
-/// Returns the change that adds a rule after the `first` rules of a chain.
+/// Returns the change that inserts a rule into a chain. `first` holds the existing rules that must stay before it.
 fn insert_after(table: &'static str, chain: String, first: &[ListedRule], rule: Rule) -> Change {
     match first.last() {
         Some(previous) => Change::InsertAfter { table, previous: previous.clone(), number: first.len(), rule },
@@ -271,7 +271,7 @@ fn insert_after(table: &'static str, chain: String, first: &[ListedRule], rule: 
 /// first.
 pub(crate) type Plan<'a> = &'a mut dyn FnMut(&mut Tables<'_>) -> Result<Vec<Change>, KernelError>;
 
-/// The rules of one variant and family, to be read and changed.
+/// Reads and changes the rules of one iptables variant (nft or legacy) and address family.
 #[derive(Debug)]
 pub(crate) struct Iptables<'a> {
     program: Program,
@@ -349,7 +349,7 @@ pub(crate) fn find_programs(
     Ok(with_rules([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
 }
 
-/// Whether one of the variants has a chain.
+/// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.
 pub(crate) fn has_chain(mut nft: Option<&mut Nft>, table: &'static str, chain: &str) -> Result<bool, KernelError> {
     for program in find_programs(nft.as_deref_mut(), table, Some(chain))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());

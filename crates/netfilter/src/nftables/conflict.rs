@@ -23,7 +23,8 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
     Ok(all.find(|other| wanted.overlaps(other)))
 }
 
-/// Returns the error for an element that jumps to a different shared chain than `wanted` does.
+/// Returns the error for a map key that is taken: the `existing` element jumps to another chain than the `wanted`
+/// element. The error names the networks that use the other chain.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {

@@ -26,13 +26,13 @@ pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
 /// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
 pub(crate) const VERSION: &str = "layout-4";
-/// The earlier layouts whose binaries can work with the current tables. The tables keep these version chains, because
-/// an old process that is still running would otherwise replace the tables.
+/// The version chains of earlier cnm releases that can still work with the current tables. The tables keep these empty
+/// chains: an old process that found its version chain missing would consider the tables outdated, and replace them.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment of both tables.
 pub(super) const COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
-/// Returns the steps that create one of cnm's tables and its version chains.
+/// Returns the steps that create one of cnm's tables, and the empty chains that state its layout version (`layout-4`).
 pub(super) fn create_version(table: Table) -> impl Iterator<Item = Step> {
     let chains =
         COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
@@ -55,8 +55,8 @@ pub(super) fn look_up_output(v4: &'static Set, v6: &'static Set, comment: &str) 
     [(Family::V4, v4), (Family::V6, v6)].map(rule).to_vec()
 }
 
-/// Records which networks and endpoints own each shared chain. No rule uses this map. The key is a hash of the owner
-/// followed by a hash of the chain's name.
+/// Records the owners of each shared chain: the networks and endpoints that need the chain. No rule uses this map. The
+/// key is a hash of the owner followed by a hash of the chain's name.
 pub(crate) static CHAIN_OWNERS: Set = map("chain_users", &[DataType::Mark; 4]);
 
 /// The desired state of a chain.
@@ -114,7 +114,7 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    /// Returns the steps that create the table, the sets and the open chains, unless they exist.
+    /// Returns the steps that create the table, the sets and the initially empty `open_chains`, unless they exist.
     pub(crate) fn create_objects(&self) -> impl Iterator<Item = Step> {
         let sets = self.sets.iter().copied().map(Step::AddSet);
         let open_chains = self.open_chains.iter().map(|name| Step::EnsureChain(self.table, (*name).into()));
@@ -158,7 +158,8 @@ pub(crate) struct SharedChain {
     /// The name of the interface, or empty.
     pub(crate) device: String,
     pub(crate) subnet: Option<IpNet>,
-    /// Further values that the rules depend on, for example the source address for SNAT.
+    /// Further values that the rules depend on, for example the source address for SNAT. Each is appended to the
+    /// chain's name as `//<argument>`.
     pub(crate) arguments: Vec<String>,
 }
 
@@ -224,8 +225,9 @@ impl SharedChain {
         self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that makes one endpoint an owner of the chain. Third-party drivers need
-    /// this, because cnm does not learn when their network's last endpoint is deleted.
+    /// Returns the element of [`CHAIN_OWNERS`] that records that one endpoint needs the chain. With a third-party
+    /// driver, cnm does not learn when a network's last endpoint is deleted, so it records each endpoint instead of the
+    /// network.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
@@ -243,7 +245,8 @@ impl SharedChain {
     }
 }
 
-/// Packs hexadecimal digits into a key of 32-bit marks, so that nft(8) lists the same digits.
+/// Packs a hexadecimal hash into a set key, eight digits per field. The fields have the nftables type `mark`, which
+/// nft(8) prints in hexadecimal, so a listing shows the hash's digits.
 pub(crate) fn marks(digits: &str) -> Key {
     let words = (0..).step_by(8).map_while(|at| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok());
     words.fold(Key::default(), |key, mark| key.bytes(&mark.to_ne_bytes()))

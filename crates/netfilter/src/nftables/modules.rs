@@ -6,7 +6,8 @@ use model::{Family, KernelError};
 use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
-/// Requests for cnm's NAT chains. If one of the chains exists, the kernel has the modules.
+/// Look-ups of cnm's NAT chains. If one of the chains exists, the kernel evidently has the required modules, and the
+/// slow test by `find_missing` is unnecessary.
 pub(crate) const REQUESTS: [Request<'static>; 2] =
     [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];
 

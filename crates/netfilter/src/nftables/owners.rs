@@ -1,7 +1,17 @@
-//! Lists the owners of the objects in cnm's tables, and finds stale owners that come from a saved ruleset.
+//! Finds out who needs the objects in cnm's nftables tables, and which chains are left from an earlier configuration.
 //!
-//! cnm gives each element of [`CHAIN_OWNERS`] the [writer mark](Element::has_writer_mark). An element without the mark
-//! was loaded by nft(8), or written by a version before 0.3.0.
+//! An owner is a network or an endpoint that needs a chain or a set element. The map `chain_users` ([`CHAIN_OWNERS`])
+//! has one element for each pair of an owner and a chain. The element's comment names the owner, and its verdict names
+//! the chain. A chain is deleted together with its last owner.
+//!
+//! Some hosts save their ruleset, and restore it at boot with `nft -f`. That brings back old chains, for example the
+//! chain for `"internal": true` after this option was removed from the network. This module calls restored elements
+//! "loaded". To recognise them, cnm writes its elements with private user data, the
+//! [writer mark](Element::has_writer_mark), which nft(8) does not save. Elements from versions before 0.3.0 lack the
+//! mark, too.
+//!
+//! An intent is a plugin's request to the firewall, such as "masquerade this subnet". The intents reflect the current
+//! configuration, so a chain that contradicts them is stale.
 
 use std::ptr;
 
@@ -16,10 +26,11 @@ use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required};
 use crate::nftables::vxlan::OVERLAYS;
 use crate::wire::{Element, Nft};
 
-/// Lists the owners of shared chains, overlays and `macspoofchk` elements.
+/// Lists the networks and endpoints that have shared chains, VXLAN rules or `macspoofchk` elements in cnm's tables.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     let of_chain = |chain_owner: &Element| {
-        // The chain names of an outdated layout cannot be parsed, so interface and subnet may be unknown.
+        // The interface and the subnet come from the chain's name. They stay empty if the name has the format of an
+        // older release, which cannot be parsed.
         let (device, subnet) =
             chain_of(chain_owner).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
@@ -35,13 +46,17 @@ fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
-/// Whether an owner element was loaded from a saved ruleset, or written by a version before 0.3.0.
+/// Whether an element of `chain_users` was restored from a saved ruleset (`nft -f`), or written by a version before
+/// 0.3.0. In both cases, it lacks the private user data that cnm writes.
 pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Returns the owner elements of an endpoint and its network whose chains contradict the intents. This happens if a
-/// [saved ruleset](is_loaded) has the network's earlier options or subnet, or if `acceptPublishedPorts` has changed.
+/// Returns the elements of `chain_users` that tie an endpoint or its network to a chain from an earlier configuration.
+/// `all` is the content of that map, and `intents` is what the current configuration requests.
+///
+/// Such chains exist if a [restored ruleset](is_loaded) has the network's earlier options or subnet, or if
+/// `acceptPublishedPorts` has changed.
 pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     let tags = [OwnerTag::shared(&owner.network), owner.tag()];
     let required = Required::of(owner, intents).elements;
@@ -55,8 +70,12 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
     owners
 }
 
-/// Whether `intent` proves that a chain is stale, given that the current plugin does not require the chain. The chain
-/// could also belong to another plugin or another subnet of the network.
+/// Whether the plugin's request `intent` proves that the chain to which `chain_owner` points is stale.
+///
+/// The caller has checked that the running plugin does not need the chain. That alone is no proof, because another
+/// plugin or another subnet of the network may need it. So the chain must also implement an option that this plugin
+/// controls: `acceptPublishedPorts` and `ingressPolicy` for `firewall`; masquerading, isolation and the gateway mode
+/// for a driver. Except for `acceptPublishedPorts`, only a chain from a restored ruleset counts as stale.
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));

@@ -30,9 +30,11 @@ pub(crate) struct PortMaps {
     pub(crate) interface_ports: Set,
     /// Like `host_ports`, for packets from one interface.
     pub(crate) interface_host_ports: Set,
-    /// Interface, address, protocol and port of endpoints. Connections from their own network are masqueraded.
+    /// The published container ports (interface, address, protocol, port) with hairpin NAT: connections from the
+    /// container's own network are masqueraded.
     pub(crate) hairpins: Set,
-    /// Interface, address, protocol and port of endpoints. Connections from everywhere are masqueraded.
+    /// The published container ports (interface, address, protocol, port) with `masqAll`: connections from all clients
+    /// are masqueraded.
     pub(crate) masqueraded: Set,
 }
 
@@ -60,8 +62,8 @@ static V6: PortMaps = PortMaps {
     masqueraded: set("masqueraded6", &[Ifname, Ipv6, Protocol, Port]),
 };
 
-/// Maps an attachment's tag and an index to a range of host ports that the attachment publishes. With this map, DEL
-/// finds its ports without listing all ports of the host.
+/// Maps an attachment's hash (`OwnerTag`) and an index to a range of host ports that the attachment publishes. With
+/// this map, DEL finds its ports without listing all ports of the host.
 pub(crate) static PUBLISHERS: Set = data_map("publishers", &[Mark, Mark, Mark, Mark, Mark], &[Mark, Protocol, Port]);
 
 pub(crate) const fn maps(family: Family) -> &'static PortMaps {
@@ -70,7 +72,7 @@ pub(crate) const fn maps(family: Family) -> &'static PortMaps {
 
 /// The chain with the DNAT rules.
 const PUBLISH: &str = "publish";
-/// The chain with the rules of ports that have conditions.
+/// The chain with the rules for ports that have portmap's `conditionsV4` or `conditionsV6`.
 pub(crate) const CONDITIONAL: &str = "publish-conditional";
 
 pub(crate) static BASE: Base = Base {
@@ -102,8 +104,8 @@ pub(crate) static BASE: Base = Base {
 
         vec![
             Chain { table: INET, name: PUBLISH.into(), hook: None, rules },
-            // Called after the chains of iptables, because the first chain that redirects a connection decides. So the
-            // ports of the reference plugins and the services of kube-proxy come first.
+            // Only the first DNAT of a connection counts. With the priority -99, these chains run after iptables
+            // (-100), so the reference plugins' ports and kube-proxy's services take precedence.
             Chain::with_hook(
                 "publish-prerouting",
                 Hook::nat(HookPoint::Prerouting, -99),
@@ -182,7 +184,7 @@ fn masquerade() -> Vec<Rule> {
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((bridged.lookup(&to, hairpins), "the same with bridge-nf-call-iptables, which hides the interface"));
         if !family.is_v6() {
-            // IPv6 never sends packets from ::1 to other interfaces.
+            // Only IPv4 needs this rule: the kernel never sends packets from ::1 to other interfaces.
             let loopback = Rule::default().saddr(LOOPBACK).redirected().has_label(TO_HOST);
             rules.push((loopback.lookup(&to, hairpins), "from a loopback address of the host"));
         }

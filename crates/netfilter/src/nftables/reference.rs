@@ -76,8 +76,8 @@ pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<Owner
     commit(nft, &steps)
 }
 
-/// Returns the steps that delete a container's published ports. The rules do not name a network: the reference plugin,
-/// too, deletes the ports of all networks.
+/// Returns the steps that delete the reference `portmap`'s rules for a container. These rules do not name a network, so
+/// the container loses its ports in all networks, as it does with the reference plugin's DEL.
 fn ports(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     let replies = nft.ask(&PORTS.map(Request::Table))?.replies;
     let mut steps = Vec::new();

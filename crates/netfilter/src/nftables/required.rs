@@ -1,5 +1,8 @@
-//! Maps intents to the objects that they need in cnm's tables. A new firewall feature gets a module that describes its
-//! objects, and entries in [`BASES`], [`KINDS`] and [`Required::of`].
+//! Maps intents (a plugin's requests, such as "masquerade this subnet") to the chains, sets and elements that they need
+//! in cnm's tables.
+//!
+//! A new firewall feature gets a module that describes its objects, and entries in [`BASES`], [`KINDS`] and
+//! [`Required::of`].
 
 use std::ptr;
 
@@ -68,12 +71,12 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
     elements.flatten().collect()
 }
 
-/// The objects that must exist for the given intents.
+/// The chains, sets and elements that must exist in cnm's tables to fulfil a plugin's requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Required {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// The elements that record the chains' owners, and the endpoint's own elements.
+    /// The elements of `chain_users`, which record who needs each chain, and the endpoint's own set elements.
     pub(crate) elements: Vec<Element>,
 }
 
@@ -130,7 +133,7 @@ impl Required {
         records::accepts(&self.chains)
     }
 
-    /// Removes the chains that record accept rules, and their owners.
+    /// Stops requiring the empty chains that record accept rules, and their elements in `chain_users`.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
             self.elements.retain(|chain_owner| chain_owner.target() != Some(&record.name()));
@@ -145,14 +148,15 @@ impl Required {
         self.bases.len() < count
     }
 
-    /// Returns the given bases together with their dependencies.
+    /// Returns the requirement for the given features' base chains and sets, including the features that they depend
+    /// on.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
         required
     }
 
-    /// Adds a base and its dependencies.
+    /// Requires a feature's base chains and sets, including the features that it depends on.
     pub(super) fn add_base(&mut self, base: &'static Base) {
         if ptr::eq(base, &masquerade::BASE) || ptr::eq(base, &port_maps::BASE) {
             self.add_base(&forward_filter::BASE);
@@ -165,7 +169,8 @@ impl Required {
         }
     }
 
-    /// Returns the objects that add the subnets that iptables masquerades to cnm's forward filter.
+    /// Returns the nftables objects for subnets that iptables masquerades. With them, cnm's chain `firewall-forward`
+    /// drops invalid packets and clamps the MSS for these subnets, too.
     pub(crate) fn filter_beside_iptables(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -176,7 +181,7 @@ impl Required {
         required
     }
 
-    /// Adds a chain that the owner's network uses.
+    /// Requires a shared chain, and the element of `chain_users` that records that the endpoint's network needs it.
     fn share(&mut self, owner: &Owner, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
@@ -196,7 +201,8 @@ impl Required {
         self.share(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
-            // The rules of these gateway modes use the sets of published ports.
+            // The mode `routed` and `trustedInterfaces` accept direct connections to published container ports. Their
+            // rules look packets up in the sets of published ports, so these sets must exist.
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {

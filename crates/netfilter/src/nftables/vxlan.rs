@@ -87,8 +87,8 @@ impl Overlay {
         let from_host = |family, set| Rule::default().family(family).lookup(&[Selector::saddr(family)], set);
         let accepted = [
             (from_host(Family::V4, hosts4).by_reverse_path(), "from a host of the overlay"),
-            // Skip the reverse path check on the usual interface: the kernel allocates memory for each IPv6 route
-            // look-up, which would cost a tenth of the throughput.
+            // Skip the reverse path check for IPv6 packets that arrive on the underlay interface. The kernel allocates
+            // memory for each IPv6 route look-up, so the check would cost a tenth of the throughput.
             (
                 from_host(Family::V6, hosts6).lookup(&[Selector::IIFNAME], underlays6),
                 "from a host of the overlay, by the usual interface",
@@ -112,7 +112,8 @@ impl Overlay {
     /// Returns the rule of [`JUMPS`] for this overlay.
     pub(super) fn jump(self) -> Rule {
         let port = Rule::default().l4proto(UDP).is(Selector::DPORT, self.port.to_be_bytes());
-        // The byte after the VNI is reserved. The kernel drops VXLAN packets in which it is not 0.
+        // Compare four bytes: the 24-bit VNI, and the reserved byte after it as 0. A sender cannot evade the rule with
+        // another value, because the kernel drops such VXLAN packets.
         let rule = port.is(Selector::VNI, (self.vni << 8).to_be_bytes());
         rule.verdict(Verdict::Jump(self.chain().name)).comment(&format!("vni {}", self.vni))
     }

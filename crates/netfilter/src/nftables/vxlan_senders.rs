@@ -1,4 +1,5 @@
-//! Creates and deletes the overlays of a network ([`Intent::Vxlan`]), and keeps the lists of their senders.
+//! Creates and deletes the rules that filter an overlay's VXLAN packets ([`Intent::Vxlan`]), and maintains the sets of
+//! its senders: the hosts and interfaces from which these packets are accepted.
 //!
 //! An overlay may have too many senders for ADD to look up each one. So the comment of its element in [`OVERLAYS`]
 //! contains a hash of the senders. If the hash matches, ADD assumes that all their elements exist.
@@ -64,8 +65,8 @@ impl RequiredOverlay {
         })
     }
 
-    /// Returns the generation, and the steps that create the overlay's missing objects. The registration is the last
-    /// step, so that it exists only if everything else does.
+    /// Returns the ruleset's generation, and the steps that create the overlay's missing objects. The last step adds
+    /// the overlay to the set `vxlan_overlays`, so that its presence there proves that all other steps are done.
     fn plan(&self, nft: &mut Nft, network: &str) -> Result<(u32, Vec<Step>), KernelError> {
         let Self { overlay, registration, senders } = self;
         let chain = overlay.chain();
@@ -142,10 +143,11 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
-/// Accepts a dynamic overlay's packets only from `hosts`. Does nothing if the overlay is static or has been deleted.
+/// Accepts an overlay's VXLAN packets only from `hosts`. Does nothing unless the overlay exists and gets its hosts from
+/// a control plane.
 ///
-/// No lock is needed: each transaction writes the overlay's element in [`OVERLAYS`] again, so the kernel refuses it
-/// after a DEL.
+/// A concurrent DEL needs no lock. Each transaction deletes and re-adds the overlay's element in [`OVERLAYS`]. If DEL
+/// has removed that element, the kernel refuses the whole transaction.
 pub(crate) fn set_hosts(
     nft: &mut Nft,
     network: &str,
@@ -182,7 +184,8 @@ pub(crate) fn set_hosts(
     Ok(())
 }
 
-/// Returns a message for each object that is missing or different.
+/// Compares the VXLAN filter rules that a network requires with the kernel's rules, and returns a message for each
+/// difference.
 pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for wanted in RequiredOverlay::of(network, intents) {
@@ -203,7 +206,7 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
     Ok(differences)
 }
 
-/// Deletes the overlays of a network.
+/// Deletes the chains and sets that filter a network's VXLAN packets.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
     nft.transact(|nft| {

@@ -35,7 +35,7 @@ pub struct Checkpoint {
     pub output: u32,
     /// The packet's firewall mark.
     pub mark: u32,
-    /// Whether the tracer has dropped the packet here, because its pattern says so.
+    /// Whether the tracer itself has dropped the packet here, as `Pattern::stop` requests.
     pub is_stopped: bool,
 }
 
@@ -50,7 +50,7 @@ pub enum Layer {
     Ip,
 }
 
-/// The position of a checkpoint among the chains of a hook.
+/// Whether one of the tracer's own chains runs before or after the other chains of its hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// Before all other chains.
@@ -87,9 +87,9 @@ pub struct MatchedRule {
 /// The verdict of a rule or policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Also the verdict of rules that translate addresses.
+    /// The packet was accepted. The kernel also reports NAT rules with this verdict.
     Accept,
-    /// Also the verdict of `reject`.
+    /// The packet was dropped. The kernel also reports `reject` with this verdict.
     Drop,
     /// The packet was handed over to something else, as by `queue` or `synproxy`.
     Divert,
@@ -99,8 +99,11 @@ pub enum Action {
     Continue,
 }
 
-/// Parses an event, and returns it with the index of its packet's pattern. Returns `None` for the packets of other
-/// tracers. A checkpoint adds its packet to `pattern_by_id`.
+/// Parses a trace event, and returns it with the index of the `Pattern` that has selected the packet. Returns `None`
+/// for packets that another process traces.
+///
+/// Only events from the tracer's own chains identify the pattern. So `pattern_by_id` remembers the pattern for the
+/// packet's trace id, for the events from other chains.
 pub(super) fn parse(
     message: &Message<'_>,
     own_table: &str,

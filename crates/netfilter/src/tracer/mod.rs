@@ -25,9 +25,10 @@ use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER,
 pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
-/// The priority of the first checkpoint. The lowest priority belongs to `br_netfilter`.
+/// The priority of the tracer's first chain in each hook. It is not `i32::MIN`, because `br_netfilter` uses that value.
 const FIRST_PRIORITY: i32 = i32::MIN + 1;
-/// The priority of the last checkpoint. At the highest priority, conntrack saves a new connection.
+/// The priority of the tracer's last chain in each hook. It runs just before conntrack confirms a new connection, which
+/// happens at `i32::MAX`.
 const LAST_PRIORITY: i32 = i32::MAX - 1;
 const HOOKS: [HookPoint; 5] =
     [HookPoint::Prerouting, HookPoint::Input, HookPoint::Forward, HookPoint::Output, HookPoint::Postrouting];
@@ -39,7 +40,8 @@ pub struct Pattern {
     pub protocol: u8,
     /// Bytes that the packet must contain, each with its offset from the start of the transport header.
     pub fields: Vec<(u32, Vec<u8>)>,
-    /// The destination address that the packet must have. With an address, only the IP hooks look for the packet.
+    /// The destination address that the packet must have. If it is set, the pattern is used only in the IP hooks, not
+    /// in the `bridge` and `netdev` hooks.
     pub destination: Option<IpAddr>,
     /// Where the tracer drops the packet.
     pub stop: Stop,
@@ -66,7 +68,8 @@ impl Stop {
     }
 }
 
-/// Traces packets until it is dropped. The kernel deletes its tables even if the process is killed.
+/// Traces packets for as long as this value exists. The kernel deletes the tracer's nftables tables when its socket is
+/// closed, even if the process is killed.
 #[derive(Debug)]
 pub struct Tracer {
     /// The socket that owns the tables.
@@ -156,7 +159,8 @@ impl Tracer {
         (table, steps)
     }
 
-    /// Plans the rules of one checkpoint.
+    /// Plans the rules for one of the tracer's base chains: for each pattern, a rule that sets `nftrace` on matching
+    /// packets.
     fn plan_rules(&self, table: Table, chain: &str, hook: HookPoint, position: Position) -> Vec<Step> {
         let mut steps = Vec::new();
         for (index, pattern) in self.patterns.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Prints a traced rule with the tool of its owner: iptables or nft.
+//! Prints a rule that a traced packet has matched: by `iptables -S` for an iptables rule, otherwise by `nft list`.
 
 use std::collections::HashMap;
 
@@ -31,7 +31,8 @@ impl MatchedRule {
         Ok(nft.rules(self.table, &self.chain)?.iter().any(|rule| rule.handle == handle && rule.refuses_all()))
     }
 
-    /// Whether cnm adds no accept rules to the rule's table, because it is forbidden or looks like a kill switch.
+    /// Whether the rule is in a table that cnm leaves alone. cnm keeps its accept rules out of a table that is listed
+    /// in `forbiddenTables`, or that looks like a VPN's kill switch.
     pub fn is_in_untouched_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
@@ -98,7 +99,8 @@ fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
 }
 
 fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
-    // nft parses its arguments as a script, and a container chooses the names of its own tables and chains.
+    // Refuse names with special characters, to prevent command injection: nft parses its arguments as a script, and a
+    // container can give its own tables and chains any name.
     let is_plain = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
     if !is_plain(rule.table.name) || !is_plain(&rule.chain) {
         return None;

@@ -58,7 +58,8 @@ fn upgrade_subnets(
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::correct(tables, &outdated, Vec::new()) }
 }
 
-/// Plans to replace up to `count` [outdated rules](outdated_address_rules) of addresses that have an owner.
+/// Plans to replace up to `count` [per-address accept rules](outdated_address_rules) from versions before 0.3.0. Skips
+/// addresses that the chain `CNM-FORWARD` does not list as belonging to one of cnm's attachments.
 fn upgrade_addresses(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
     let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
     let mut outdated = outdated_address_rules(tables)?;

@@ -1,4 +1,5 @@
-//! Finds the iptables rules by which 0.3.0 leaves some published ports to ufw's allow-lists.
+//! Finds the iptables rules by which 0.3.0 respects ufw's allow-lists: if ufw allows a published port only from certain
+//! sources, that release does not open the port, and lets ufw decide.
 
 use model::KernelError;
 

@@ -18,7 +18,7 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 pub(super) static ELEMENTS: Cache<(Table, &str), Element> = Cache::new();
 /// The chains of a table, or of all tables.
 pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
-/// The tasks that were done in a generation, by their names.
+/// The names of the tasks that `Nft::once_per_generation` has run since the ruleset last changed.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
 /// Makes each [`HostFirewall`](crate::HostFirewall) of this process reuse the lists of sets and chains until nf_tables

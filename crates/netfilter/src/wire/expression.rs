@@ -245,8 +245,8 @@ impl Expression {
                 ]);
             }
             Self::Hash { length, modulus } => {
-                // The seed is arbitrary but fixed, so that all hosts and all versions of a rule select the same
-                // container.
+                // The seed of `jhash` is arbitrary but fixed, so that a client gets the same container on every host,
+                // and after the load-balancing rule is rewritten.
                 const SEED: u32 = 1;
                 numbers(&[
                     (NFTA_HASH_SREG, FIRST_REGISTER),
@@ -269,7 +269,8 @@ impl Expression {
                 if let Some(offset) = checksum {
                     numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
                 }
-                // cnm changes only addresses in the IP header, and the checksums of TCP and UDP cover the addresses.
+                // Let the kernel also update the TCP or UDP checksum. The only IP header fields that cnm changes are
+                // addresses, and these are part of the checksum's pseudo-header.
                 if base == NETWORK_HEADER {
                     numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
                 }

@@ -193,7 +193,9 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
     user_data(0, &[comment.as_bytes(), &[0]].concat())
 }
 
-/// The kind of user data for [`Element::has_writer_mark`](super::Element::has_writer_mark). nft(8) does not know it.
+/// The type of the private user data entry that shows that cnm has written an element
+/// ([`Element::has_writer_mark`](super::Element::has_writer_mark)). nft(8) does not know this type, so saving and
+/// restoring a ruleset loses the entry.
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
 /// Returns the value of an entry in user data.

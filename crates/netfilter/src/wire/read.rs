@@ -130,7 +130,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     let mut has_limit = false;
     let mut has_other = false;
     let partial_rejection = find_partial_rejection(rule);
-    // Skip the condition that nft(8) implicitly adds to such a `reject`: a load and a comparison.
+    // nft(8) puts an implicit protocol match before `reject with tcp reset` and `reject with icmp …`. Skip its two
+    // expressions (a load and a comparison), so that they do not count as a condition of the rule.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
         let is_of_iptables = matches!(name, b"match\0" | b"target\0");
         match if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name } {
@@ -152,12 +153,12 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     }
 }
 
-/// Returns the effect of a rejection to which nft(8) has added a hidden condition: `reject with icmp type …` in a table
-/// of the family inet needs a comparison of the family, and `reject with tcp reset` one of the protocol.
+/// Recognises a `reject` that applies to only one protocol because nft(8) has added an implicit match. nft adds
+/// `meta nfproto` to `reject with icmp type …` in an `inet` table, and `meta l4proto` to `reject with tcp reset`.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// `port-unreachable` of ICMP and ICMPv6, the code of a plain `reject`. With this code, the condition may be
-    /// explicit, as in `meta nfproto ipv6 reject`.
+    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. With these codes, a match on the
+    /// family does not count as implicit: the administrator may have written `meta nfproto ipv6 reject`.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };

@@ -74,7 +74,7 @@ impl Rule {
         self.compare(selector, Operator::NotEqual, bytes.into())
     }
 
-    /// `udp dport <port>`, or the like.
+    /// Matches a source or destination port, for example `udp dport <port>`.
     pub(crate) fn port(self, protocol: Protocol, selector: Selector, port: u16) -> Self {
         self.l4proto(protocol.number()).is(selector, port.to_be_bytes())
     }
@@ -84,7 +84,7 @@ impl Rule {
         self.then([Expression::Immediate(bytes.into()), Expression::SetPayload { field, checksum }])
     }
 
-    /// `udp dport set <port>`, or the like.
+    /// Rewrites a source or destination port, for example `udp dport set <port>`.
     pub(crate) fn set_port(self, protocol: Protocol, field: Selector, port: u16) -> Self {
         const UDP_CHECKSUM_OFFSET: u32 = 6;
         const TCP_CHECKSUM_OFFSET: u32 = 16;
@@ -92,7 +92,7 @@ impl Rule {
         self.set(field, port.to_be_bytes(), Some(checksum))
     }
 
-    /// `ip daddr set <address>`, or the like.
+    /// Rewrites a source or destination address, for example `ip daddr set <address>`.
     pub(crate) fn set_address(self, field: Selector, address: IpAddr) -> Self {
         const IPV4_CHECKSUM_OFFSET: u32 = 10;
         self.set(field, octets(address), address.is_ipv4().then_some(IPV4_CHECKSUM_OFFSET))
@@ -187,8 +187,9 @@ impl Rule {
         self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
     }
 
-    /// `tcp flags & rst == rst ct direction reply ct status dying`: a server refuses a connection. The kernel deletes a
-    /// connection whose first reply is a reset.
+    /// Matches the TCP reset by which a server refuses a connection:
+    /// `tcp flags & rst == rst ct direction reply ct status dying`. The status `dying` tells a refusal from a later
+    /// reset, because conntrack deletes a connection at once if its first reply is a reset.
     pub(crate) fn refusal(self) -> Self {
         const RST: u8 = 4;
         const REPLY: u8 = 1;

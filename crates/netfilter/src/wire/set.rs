@@ -55,7 +55,8 @@ impl DataType {
     fn show(self, bytes: &[u8]) -> String {
         let octet = |at: usize| bytes.get(at).copied().unwrap_or_default();
         match self {
-            // The last name of a range like `veth*` is filled up with 0xff.
+            // A wildcard like `veth*` is stored as a range whose upper bound is padded with 0xff. Show that padding as
+            // `*`.
             Self::Ifname => match bytes.iter().position(|byte| *byte == 0xff) {
                 Some(end) => format!("{}*", read_text(&bytes[..end])),
                 None => read_text(bytes),
@@ -173,7 +174,8 @@ impl Set {
             Value::Timeout(_) => TIMEOUT_DYNAMIC,
         };
         let anonymous = if self.anonymous == 0 { 0 } else { ANONYMOUS_CONSTANT };
-        // The byte order of the key, 1 for the host's. Without it nft(8) shows interface names and numbers reversed.
+        // Tell nft(8) the key's byte order in the set's user data; 1 means host byte order. Otherwise nft(8) lists
+        // interface names and numbers with their bytes reversed.
         let order = u32::from([DataType::Ifname, DataType::Integer].iter().any(|one| self.key == [*one]));
         SetType {
             flags: anonymous | kind | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
@@ -231,7 +233,7 @@ pub(crate) struct Key(Vec<u8>);
 
 impl Default for Key {
     fn default() -> Self {
-        // The longest keys: an interface name, an IPv6 address, a protocol and a port.
+        // Reserve room for the longest key: an interface name, an IPv6 address, a protocol and a port.
         Self(Vec::with_capacity(40))
     }
 }
@@ -245,12 +247,13 @@ impl Key {
         self
     }
 
-    /// Appends the first name that a pattern like `veth*` matches. Without `*` that is the name itself.
+    /// Appends the lower bound of the interface names that a wildcard like `veth*` matches. Without `*`, the bound is
+    /// the name itself.
     pub(crate) fn first_ifname(self, pattern: &str) -> Self {
         self.ifname(pattern.trim_end_matches('*'))
     }
 
-    /// Appends the last name that a pattern like `veth*` matches.
+    /// Appends the upper bound of the interface names that a wildcard like `veth*` matches.
     pub(crate) fn last_ifname(self, pattern: &str) -> Self {
         let Some(prefix) = pattern.strip_suffix('*') else { return self.ifname(pattern) };
         let start = self.0.len();

@@ -27,8 +27,9 @@ const MAX_REQUESTS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
-/// How many tries require an unchanged generation. Later tries fail only on a real conflict, so they get through on a
-/// busy host, but their failures are slower.
+/// How many attempts of a transaction carry the ruleset's generation, so that any concurrent change makes them fail.
+/// Later attempts omit the generation, to get through on a busy host. They fail only on a real conflict, but such a
+/// failure costs an RCU grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
 const RACES: usize = 3;
@@ -80,7 +81,8 @@ impl Nft {
         self.ask(&[]).map(|view| view.generation)
     }
 
-    /// Asks for objects in one send, or in several if there are very many.
+    /// Looks up tables, chains and elements. The requests share one netlink batch, or several if they exceed
+    /// `MAX_REQUESTS`.
     pub(crate) fn ask(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let (first, rest) = requests.split_at(requests.len().min(MAX_REQUESTS));
         let mut view = self.ask_once(first)?;
@@ -245,7 +247,7 @@ impl Nft {
         let what = || format!("set {name} of {}", set.table);
         let mut elements = self.list(MessageType::GetElement, Some(set.table), fill, each, what)?;
 
-        // A hash table that grows while the kernel lists it may show an element twice.
+        // Remove duplicates: the kernel may list an element twice if the set's hash table grows during the dump.
         elements.sort_by(|a, b| a.key.cmp(&b.key));
         elements.dedup_by(|a, b| a.key == b.key);
         Ok(elements)

@@ -1,4 +1,4 @@
-//! Creates and deletes the tracked connection of a probe.
+//! Creates and deletes single conntrack entries, for the test packets with which cnm checks what a firewall drops.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ const TCP_CONNTRACK_SYN_SENT: u8 = 1;
 const IPS_CONFIRMED: u32 = 1 << 3;
 /// Packets do not extend the timeout of a connection with this status.
 const IPS_FIXED_TIMEOUT: u32 = 1 << 10;
-/// How long a connection of [`Conntrack::create_tcp`] exists.
+/// The timeout of a conntrack entry that [`Conntrack::create_tcp`] creates.
 const LIFETIME_SECONDS: u32 = 10;
 
 /// A connection, with the addresses that its first packet has before NAT.
@@ -36,7 +36,8 @@ pub struct Connection {
 }
 
 impl Conntrack {
-    /// Creates a short-lived TCP connection whose SYN has left with the source `translated`.
+    /// Creates a short-lived conntrack entry for a TCP connection in the state `SYN_SENT`. `translated` is the client's
+    /// address and port after source NAT.
     pub fn create_tcp(&mut self, connection: Connection, translated: SocketAddr) -> Result<(), KernelError> {
         let Connection { source, destination, .. } = connection;
         let mut batch = self.socket.batch();

@@ -99,7 +99,7 @@ impl Rule {
             .find_map(|rule_match| if let Match::Comment(text) = rule_match { Some(text.as_str()) } else { None })
     }
 
-    /// Classifies the rule, so that the default of its chain can be found.
+    /// Classifies the rule by what it does to packets. cnm uses the result to find a chain's catch-all drop rule.
     pub(crate) fn effect(&self) -> Effect {
         // Extracts `limit` from `-m limit --limit …`. A rule that was read by netlink has only the bare name.
         fn name(text: &str) -> &str {

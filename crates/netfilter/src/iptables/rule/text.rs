@@ -29,7 +29,7 @@ impl Rule {
         match (name, values) {
             ("-s", [net]) => self.source = Some(Condition { not, value: net.parse().ok()? }),
             ("-d", [net]) => self.destination = Some(Condition { not, value: net.parse().ok()? }),
-            // A name that ends with `+` stands for all interfaces that begin like this.
+            // An interface name that ends with `+` is a wildcard: `cni+` matches all names with the prefix `cni`.
             ("-i" | "-o", [interface]) if interface.ends_with('+') => return None,
             ("-i", [interface]) => self.in_interface = Some(Condition { not, value: (*interface).to_owned() }),
             ("-o", [interface]) => self.out_interface = Some(Condition { not, value: (*interface).to_owned() }),
@@ -104,7 +104,8 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// Whether an option of the rule itself begins here. Options of matches and targets have long names.
+    /// Whether this word is a top-level option like `-s`, `-m` or `-j`. Long options like `--dport` belong to the
+    /// preceding match or target.
     fn begins_option(&self) -> bool {
         let name = self.written.strip_prefix("! ").unwrap_or(self.written);
         ["-s", "-d", "-i", "-o", "-p", "-f", "-m", "-j", "-g"].contains(&name)

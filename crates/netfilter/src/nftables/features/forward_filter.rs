@@ -1,5 +1,8 @@
-//! The base chain in the forward hook that masquerading, published ports and accept rules share. A chain for each would
-//! cost new connections 3 % more CPU time.
+//! The forward filter: cnm's base chain `firewall-forward`. It drops forged loopback addresses, calls the
+//! administrator's chain, drops invalid packets from masqueraded subnets, and clamps the TCP MSS.
+//!
+//! Masquerading, published ports and accept rules share this chain, because separate base chains would cost new
+//! connections 3 % more CPU time.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -16,8 +19,8 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that own chains in [`CHAIN_OWNERS`] individually. DEL of any other endpoint needs only one look-up in
-/// this set.
+/// The endpoints that have their own elements in [`CHAIN_OWNERS`]; usually only their network has elements there. DEL
+/// looks its endpoint up in this set first, and skips the slow search for such elements if the endpoint is absent.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
@@ -59,8 +62,8 @@ fn jump_to_admin() -> Rule {
     Rule::default().verdict(Verdict::Jump(ADMIN.into())).comment("rules of the administrator")
 }
 
-/// Returns the rules of the base chain. Where possible, a rule first compares a header byte, which the kernel does
-/// without a function call.
+/// Returns the rules of the chain `firewall-forward`. Every forwarded packet passes them, so a rule begins with its
+/// cheapest test where possible: the comparison of a header byte, which the kernel evaluates inline.
 fn rules() -> Vec<Rule> {
     const SYN_FLAG: u8 = 2;
     let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, Operator::Equal).family(Family::V4);
@@ -85,7 +88,8 @@ fn invalid_rules() -> Vec<Rule> {
 /// Returns the rules that clamp the MSS of outgoing connections. They test the link group first, because a look-up in
 /// the subnet ranges costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
-    // The groups of `model::network_group` and `model::shared_group`.
+    // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
+    // `model::network_group` and `model::shared_group`.
     const GROUPS: u32 = 0x4000_0000;
     const MASK: u32 = 0xc000_0000;
     let is_own = |group| {

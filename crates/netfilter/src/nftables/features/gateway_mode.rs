@@ -23,8 +23,7 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// The chains for [`Inbound::HostPorts`] and [`Inbound::PublishedPorts`]. Their names have Docker's words for the
-/// modes.
+/// The chains for Docker's gateway modes `nat` ([`Inbound::HostPorts`]) and `routed` ([`Inbound::PublishedPorts`]).
 static NAT4: ChainKind =
     kind("gateway-mode4-nat", |chain| rules(chain, None), |chain| vec![chain.device_element(&TO4)]);
 static NAT6: ChainKind =
@@ -33,8 +32,8 @@ static ROUTED4: ChainKind =
     kind("gateway-mode4-routed", |chain| rules(chain, Some(Family::V4)), |chain| vec![chain.device_element(&TO4)]);
 static ROUTED6: ChainKind =
     kind("gateway-mode6-routed", |chain| rules(chain, Some(Family::V6)), |chain| vec![chain.device_element(&TO6)]);
-/// Like [`NAT4`] and [`NAT6`]. The arguments are the interfaces from which published ports can also be reached at the
-/// endpoints' own addresses.
+/// The chains for the gateway mode `nat` with `trustedInterfaces`. Clients on a trusted interface may also connect to a
+/// published port directly at the container's address. The chain's name lists the trusted interfaces.
 static TRUSTED4: ChainKind =
     kind("gateway-mode4-trusted", |chain| trusted_rules(chain, Family::V4), |chain| vec![chain.device_element(&TO4)]);
 static TRUSTED6: ChainKind =
@@ -69,8 +68,9 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rules of a gateway mode. In the routed mode, `published` is the family whose ICMP messages and published
-/// ports are accepted at the endpoints' own addresses.
+/// Returns the rules that filter connections to a bridge. `published` is `None` in the gateway mode `nat`. In the mode
+/// `routed`, it is the address family, and the rules also accept ICMP and direct connections to published container
+/// ports.
 fn rules(chain: &SharedChain, published: Option<Family>) -> Vec<Rule> {
     let mut accepted = vec![
         Rule::default().iifname(&chain.device).comment("inside of the network"),

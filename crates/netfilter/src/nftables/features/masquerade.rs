@@ -46,7 +46,8 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     conflict: CONFLICT,
 };
 
-/// Changes the source of packets that leave a subnet to a fixed address (SNAT). The address is the chain's argument.
+/// Changes the source of packets that leave a subnet to a fixed address (SNAT). The chain's name ends with that
+/// address.
 pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     prefix: "snat",
     rules: |chain| {
@@ -58,7 +59,8 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain that records that iptables masquerades a subnet, so that [`forward_filter`] covers the subnet, too.
+/// An empty chain that records that iptables masquerades a subnet. Its purpose is to make [`forward_filter`] drop
+/// invalid packets and clamp the MSS for this subnet, too.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,

@@ -3,7 +3,7 @@
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
 
-/// One rule for the endpoints of all networks.
+/// The chain that drops router advertisements. Its single rule covers the endpoints of all networks.
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[],
@@ -12,7 +12,8 @@ pub(crate) static BASE: Base = Base {
         const IPV6: [u8; 2] = [0x86, 0xdd];
         const ICMPV6: u8 = 58;
         const ROUTER_ADVERTISEMENT: u8 = 134;
-        // `iifgroup 1073741824/3`: the groups of `model::network_group`.
+        // This value and mask match the link groups that cnm gives to endpoints (`model::network_group`). nft(8) lists
+        // the match as `iifgroup 1073741824/3`.
         const GROUPS: u32 = 0x4000_0000;
         const MASK: u32 = 0xe000_0000;
         let rule = Rule::default()

@@ -20,7 +20,8 @@ use crate::wire::{
     ANONYMOUS, DataType, Element, Expression, FIRST_REGISTER, Key, Rule, Selector, Set, Step, Value, register,
 };
 
-/// Maps protocol and port of the host to port of the containers, for the ports that share a chain.
+/// Maps a protocol and host port to the container port. Only port ranges need this map: their ports share one DNAT
+/// rule, which selects only the container's address.
 pub(super) static TARGET_PORTS: Set =
     Set { value: Value::Data(&[DataType::Port]), ..set("ingress_target_ports", &[DataType::Protocol, DataType::Port]) };
 /// The maximum number of containers per port and family. They are written in one transaction, which must fit into the
@@ -31,7 +32,7 @@ const MAX_TARGETS: usize = 800;
 /// short elements, and because the kernel validates all jumps again for each transaction.
 pub(super) const TRANSACTION_STEPS: usize = 512;
 
-/// The chain of one port, or of a range.
+/// The chain that load-balances one ingress port, or a range of consecutive ports.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PortChain<'a> {
     pub(super) protocol: Protocol,
@@ -120,7 +121,8 @@ impl PortChain<'_> {
             let set = targets_set(family, self.is_range(), *sets);
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
 
-            // The kernel requires a modulus of at least 2, so a single container fills two slots.
+            // The rule selects a container by `jhash … mod <slots>`, and the kernel requires a modulus of at least 2.
+            // So a single container is listed twice.
             let slots = targets.len().max(2) as u32;
             steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
                 let address = Key::default().address(target.ip());
@@ -132,7 +134,8 @@ impl PortChain<'_> {
         steps
     }
 
-    /// `dnat to jhash ip saddr . th sport mod <slots> map <set>`, for a range with the port from [`TARGET_PORTS`].
+    /// Returns the load-balancing rule `dnat to jhash ip saddr . th sport mod <slots> map <set>`. For a port range,
+    /// `set` yields only the address, and the rule looks the container port up in [`TARGET_PORTS`].
     fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
         let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
         let select = Rule::default().family(family).l4proto(self.protocol.number()).then([
@@ -151,8 +154,8 @@ impl PortChain<'_> {
     }
 }
 
-/// Returns the anonymous map from hash values to containers that has the id `number` in its transaction. For a port
-/// range, the map holds only addresses.
+/// Returns the definition of an anonymous map from hash values to containers. `number` is the map's id within its
+/// transaction. For a port range, the map holds only addresses, without ports.
 fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
     // Elements need a `'static` set. Cache the definitions, so that each is leaked only once.
     static ALL: Mutex<BTreeMap<(Family, bool, u32), &'static Set>> = Mutex::new(BTreeMap::new());

@@ -1,6 +1,8 @@
-//! Sends a container's responses back to the host that has redirected the connection. Each host uses its own ingress
-//! address for the container, and that address is the source of the responses. So the container's host needs no state
-//! per connection.
+//! Sends a container's responses back to the host at which the client's connection has entered the cluster.
+//!
+//! That host has forwarded the connection to an ingress address: an alias for the container that no other host uses.
+//! The responses have this alias as their source, so a look-up of the source address finds the host. The container's
+//! host needs no state per connection.
 
 use std::collections::HashMap;
 
@@ -31,7 +33,8 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// `ether daddr set iifgroup . ip saddr map @ingress_hosts4`
+/// Returns the rule that addresses a container's response to the host that has forwarded the connection:
+/// `ether daddr set iifgroup . ip saddr map @ingress_hosts4`.
 fn rule(family: Family) -> Rule {
     const ETH_P_IP: u16 = 0x0800;
     const ETH_P_IPV6: u16 = 0x86dd;
@@ -55,7 +58,7 @@ fn rule(family: Family) -> Rule {
 pub struct IngressHost {
     /// The group of the overlay's links ([`model::network_group`]).
     pub group: u32,
-    /// The ingress addresses that the host gives to containers.
+    /// The host's range of ingress addresses: the aliases by which it reaches containers on other hosts.
     pub addresses: IpNet,
     /// The host's MAC address in the overlay.
     pub mac: Mac,
@@ -70,7 +73,8 @@ impl IngressHost {
     }
 }
 
-/// Replaces the hosts of all overlays. Does nothing if no overlay has the rules.
+/// Replaces the content of the maps `ingress_hosts4` and `ingress_hosts6`, for all overlays at once. Does nothing if no
+/// ADD has created the chain that uses these maps.
 pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelError> {
     let mut is_complete = false;
     while !is_complete {

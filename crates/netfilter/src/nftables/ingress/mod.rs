@@ -1,5 +1,8 @@
 //! Ingress: ports that all hosts of an overlay publish.
 //!
+//! A host forwards a connection to a container on another host by DNAT to an ingress address. That is an alias for the
+//! container (from 240.0.0.0/4 for IPv4), which only the forwarding host uses.
+//!
 //! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)).
 //!   ADD creates it.
 //! - `hosts`: to which host the responses of containers go. ADD creates the rules, and `overlay-agent` writes the
@@ -56,9 +59,10 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     },
 };
 
-/// The TCP ports whose refused connections are tried again.
+/// The TCP ingress ports at which a container's refusal (TCP reset) is dropped once, so that the client repeats its SYN
+/// and can reach another container.
 static RETRY_PORTS: Set = set("ingress_retry_ports", &[DataType::Port]);
-/// Address and port of the clients whose connection is being tried again.
+/// The clients (address and port) for which a TCP reset was recently dropped. A second reset is let through.
 static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::Port]);
 static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
 
@@ -77,7 +81,8 @@ static RETRY_BASE: Base = Base {
     open_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
-            // Match any DNAT: Docker's own rule publishes a new container's port before the agent knows the container.
+            // Match every connection with DNAT, not only cnm's: until `overlay-agent` learns of a new container,
+            // Docker's own DNAT rule redirects the port.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
             let first = refused.family(family).once(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")

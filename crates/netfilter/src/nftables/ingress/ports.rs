@@ -27,8 +27,10 @@ const RACES: usize = 3;
 /// Steps that must be in one transaction.
 type Change = Vec<Step>;
 
-/// Publishes exactly the `wanted` ports. The rules of a port that is the same in `earlier`, the previous call's
-/// argument, are rewritten only if they are missing. Returns the ports whose rules were written or deleted.
+/// Publishes exactly the `wanted` ingress ports, and returns the ports whose rules were written or deleted.
+///
+/// `earlier` is the previous call's `wanted`. If a port has not changed since then, its rules are written only if they
+/// are missing.
 pub(crate) fn set(
     nft: &mut Nft,
     earlier: &IngressPorts,
@@ -69,7 +71,8 @@ fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
         let mut steps = snapshot.create_chains(nft)?;
         if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
-            // Ports with conditions come first, because they are more specific.
+            // Append the rule, so that the more specific rules for ports with `conditionsV4` or `conditionsV6` match
+            // first.
             steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
         }
         Ok((Some(snapshot.generation), steps))
@@ -88,8 +91,9 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
     if steps.is_empty() { Ok(()) } else { nft.commit(&steps) }
 }
 
-/// Plans the changes after which [`PORTS`] jumps to exactly the `wanted` chains. A chain that is the same in `known` is
-/// trusted unless it is empty. Adds the ports whose rules change to `written`.
+/// Plans the changes after which the map [`PORTS`] jumps to exactly the `wanted` chains. `known` holds the chains of
+/// the previous call: an unchanged chain is rewritten only if it has no rules in the kernel. Adds the ports whose rules
+/// change to `written`.
 ///
 /// A chain is created with its first element and deleted with its last one, so [`PORTS`] lists all chains.
 fn plan_chains(
@@ -177,7 +181,8 @@ fn port_of(element: &Element) -> Option<(Protocol, u16)> {
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
     let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
     for (&(protocol, number), port) in ports {
-        // Containers of the overlay are masqueraded when they use a port that leads to another host.
+        // Masquerade hairpin connections: a client in the overlay may be redirected to a container on another host, and
+        // the responses must return through this host.
         for target in port.reachable().filter(|target| is_ingress_address(target.ip())) {
             let key = Key::default().ifname(&port.device).address(target.ip()).bytes(&[protocol.number()]);
             elements
@@ -201,7 +206,7 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
     let mut existing: HashMap<_, Element> =
         hairpins.chain(nft.elements(&[&LOCAL_PORTS, &RETRY_PORTS, &TARGET_PORTS])?).map(place).collect();
 
-    // Several ports of the host may lead to one port of a container.
+    // Remove duplicate elements, which arise if several host ports lead to the same container port.
     let required: HashMap<_, Element> = required.into_iter().map(place).collect();
     let mut new = Vec::new();
     for (place, element) in required {
@@ -211,13 +216,15 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
         }
     }
     if !new.is_empty() {
-        // Create the map here: only the chains of ports use it, so it belongs to no `Base`.
+        // Make sure that the map `ingress_target_ports` exists before adding elements. `create_bases` does not create
+        // it, because only the per-port chains use it.
         new.insert(0, vec![Step::AddSet(&TARGET_PORTS)]);
     }
     Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))
 }
 
-/// Whether an element of `hairpins4` or `hairpins6` is for an ingress address.
+/// Whether an element of `hairpins4` or `hairpins6` is for a container on another host, which is the case if its key
+/// has an ingress address.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);

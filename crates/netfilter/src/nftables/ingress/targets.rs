@@ -9,7 +9,7 @@ use model::Protocol;
 pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 
 /// The containers that serve one ingress port, each with its address and port. A container on another host is listed by
-/// its ingress address.
+/// its ingress address: the alias by which this host reaches that container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortTargets {
     /// Name of the overlay's bridge.
@@ -20,7 +20,8 @@ pub struct PortTargets {
     pub standby: BTreeSet<SocketAddr>,
     /// The containers on unreachable hosts. Their established connections are kept, in case the host comes back.
     pub unreachable: BTreeSet<SocketAddr>,
-    /// Whether a client tries again if a container refuses its TCP connection.
+    /// Whether the first TCP reset of a refusing container is dropped, so that the client repeats its SYN and can reach
+    /// another container.
     pub retries: bool,
 }
 

@@ -1,4 +1,9 @@
-//! Encodes which attachment publishes which host port as map elements, and derives the NAT elements from these entries.
+//! Stores published ports in nftables maps, and derives the map elements that perform the NAT.
+//!
+//! An entry says that one attachment publishes one host port. Several attachments can have an entry for the same port;
+//! they are the port's holders, numbered from 0. The maps `published4` and `published6` store the entries by port. The
+//! map `publishers` is the reverse index: it stores each attachment's port ranges. Fields of the nftables type `mark`
+//! hold plain 32-bit numbers here, not packet marks.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,7 +15,7 @@ use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Key};
 
-/// Encodes the index that distinguishes otherwise equal keys.
+/// Encodes a list index as the last field of a map key. A map stores a list as one element per index.
 fn number(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
@@ -20,8 +25,8 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// Returns the key in `published4` or `published6` for the attachment at position `index` among the holders of a host
-/// port.
+/// Returns the key in `published4` or `published6` for a host port. Several attachments may publish the same port, and
+/// `index` selects one of them.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(&maps(port.family).published, add_port(Key::default(), port.protocol, port.port).bytes(&number(index)))
 }
@@ -61,8 +66,8 @@ impl PortRange {
         Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))
     }
 
-    /// Encodes the range as an attachment's element at position `index`. The mark holds the IP version in its low 16
-    /// bits, and the number of ports after the first in its high 16 bits.
+    /// Encodes the port range as the attachment's element number `index` in the map `publishers`. The value begins with
+    /// a 32-bit field: the IP version in the low half, and the number of ports minus one in the high half.
     pub(super) fn element(&self, tag: &OwnerTag, index: usize) -> Element {
         let HostPort { family, protocol, port } = self.first;
         let mark = u32::from(self.last - port) << 16 | if family.is_v6() { 6 } else { 4 };
@@ -108,23 +113,23 @@ pub(super) struct Entry {
     pub(super) has_default_route: bool,
     /// Whether this is an ingress port, which several containers of the overlay may share.
     pub(super) ingress: bool,
-    /// [`Owner::container_comment`].
+    /// The element's comment, which identifies the attachment and its container ([`Owner::container_comment`]).
     pub(super) comment: String,
 }
 
-/// The flag for `conditional` in the last mark of an element.
+/// The bit that stores `Entry::conditional` in the flags field of a `published4` or `published6` element.
 const CONDITIONAL: u32 = 0x100;
-/// The flag for an endpoint without a default route by this network.
+/// The flag bit that is set if this network gives the container no default route.
 const NO_DEFAULT_ROUTE: u32 = 0x200;
-/// The flag for `ingress`.
+/// The flag bit that is set for an ingress port, which all hosts of the overlay publish.
 const INGRESS: u32 = 0x400;
 
 impl Entry {
-    /// Returns the entries for the given publications.
+    /// Returns one entry for each port that an attachment publishes, per address family.
     pub(super) fn of(owner: &Owner, publications: &[&Publication]) -> Vec<Self> {
         let mut entries: Vec<Self> =
             publications.iter().flat_map(|publication| Self::of_publication(owner, publication)).collect();
-        // A port without an address and one with 0.0.0.0 are the same.
+        // Remove duplicates: a port without a hostIP is the same as a port with the hostIP 0.0.0.0.
         let mut seen = HashSet::with_capacity(entries.len());
         entries.retain(|entry| seen.insert((entry.host_port, entry.host, entry.target_port)));
         entries
@@ -193,7 +198,8 @@ impl Entry {
         Self::read(HostPort { family, protocol, port }, element)
     }
 
-    /// Encodes the entry as the element at position `index` among the holders of its port.
+    /// Encodes the entry as an element of `published4` or `published6`. `index` is its position among the entries for
+    /// the same host port.
     fn element(&self, index: usize) -> Element {
         let unspecified = if self.host_port.family.is_v6() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)

@@ -2,6 +2,9 @@
 //!
 //! The maps `published4` and `published6` record which attachment has which host port. All other elements are derived
 //! from these entries. ADD and DEL derive the elements for the old and for the new entries, and apply the difference.
+//!
+//! The holders of a host port are the attachments that publish it. The map `publishers` lists each attachment's host
+//! ports as numbered ranges, so that DEL finds them without a dump.
 
 pub(crate) mod conditions;
 mod entry;
@@ -59,7 +62,8 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // How many ranges the attachment has in `publishers`, and which ports were listed before this call.
+    // `count` is the number of port ranges that the attachment has in the map `publishers`. `listed` holds the ports
+    // that these ranges covered before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
@@ -67,13 +71,14 @@ pub(crate) fn install(
         let mut new_count = 0;
         let mut is_retry = false;
         nft.transact(|nft| {
-            // The first transaction reads all ranges. Later ones read the last range, to see whether a DEL has begun
-            // meanwhile.
+            // The first transaction reads all of the attachment's port ranges. Later transactions read only the last
+            // range: DEL deletes that range first, so its absence reveals a concurrent DEL.
             let first = usize::saturating_sub(count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first, chunk)?;
             if count == 0 {
                 if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
-                    // An attachment of the same name had other ports and was not deleted.
+                    // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the
+                    // old ports first.
                     delete(nft, &tag)?;
                     registry = Registry::read(nft, &base, &tag, first, chunk)?;
                 }
@@ -95,7 +100,8 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new, end));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // If the ports exist, ADD also repairs what other programs have changed.
+            // On a retry, or if a port is already published, ask the kernel which elements really exist. ADD then also
+            // restores elements that another program has changed.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(replace(nft, before, after, is_uncertain)?);
@@ -123,7 +129,8 @@ fn replace_holder(
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // Ingress ports cannot wait: other hosts would not know that the port is inactive.
+        // With `may_wait`, a container queues for a port that is taken. That is impossible for ingress ports, because
+        // the other hosts would not know that the container is still waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(conflict(entry, holder));
@@ -164,7 +171,8 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes an attachment's published ports, and returns their redirections. Needs only one send if there are no ports.
+/// Deletes an attachment's published ports, and returns their redirections. If it has no ports, this takes only one
+/// netlink round trip.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
     let mut deleted = Vec::new();
     while !try_delete(nft, tag, &mut deleted)? {}

@@ -1,4 +1,8 @@
-//! Reads who has published which ports, and plans changes.
+//! Reads from the kernel which attachments publish which host ports, and plans the changes of the map elements.
+//!
+//! The map `publishers` lists each attachment's port ranges. The maps `published4` and `published6` list each host
+//! port's holders: the attachments that publish it. Both lists are stored as one element per index (a slot), counted
+//! from 0, so they can be read by key without dumping the map.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,11 +16,12 @@ use crate::nftables::ruleset::{self, Snapshot};
 use crate::redirection::HostPort;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
-/// How many ranges and holders the first send requests. Most attachments have few ranges, and most ports one holder.
+/// How many port ranges per attachment, and how many attachments per host port, the first netlink batch asks for.
+/// Longer lists are rare, and need further requests.
 const RANGES: usize = 4;
 const HOLDERS: usize = 2;
 
-/// The holders of each host port, in order of precedence.
+/// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
 /// The kernel's current records for one attachment and a list of host ports.
@@ -30,8 +35,8 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    /// Looks for the `required` objects, the port ranges of an attachment from number `first` on, and the holders of
-    /// `ports`. Most calls need one send.
+    /// Reads three things from the kernel, usually in one netlink round trip: which `required` objects exist, the
+    /// attachment's port ranges from index `first` on, and which attachments publish `ports`.
     pub(super) fn read(
         nft: &mut Nft,
         required: &Required,
@@ -67,8 +72,8 @@ impl Registry {
     }
 }
 
-/// Reads the elements with consecutive indexes, up to the first gap. `replies` holds the first elements, which the
-/// caller has already requested.
+/// Reads a list that a map stores under the keys `slot(0)`, `slot(1)` and so on, up to the first missing key. `replies`
+/// holds the first elements, which the caller has already requested.
 fn read_slots(
     nft: &mut Nft,
     mut replies: Vec<Option<Element>>,

@@ -26,7 +26,8 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     let exists = |name: &str| existing.iter().any(|chain| chain.name == name);
     let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
     let mut required = Required::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
-    // In layout 2, `firewall-forward` looks up the policies.
+    // Layout 2 applies `ingressPolicy` in the chain `firewall-forward`, whose rules are replaced below. So if a bridge
+    // has a policy, create the separate base chain that applies it in the current layout.
     if table == INET && !nft.elements(&[&ingress_policy::FROM])?.is_empty() {
         required.add_base(&ingress_policy::POLICY_BASE);
     }

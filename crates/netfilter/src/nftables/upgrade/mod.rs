@@ -35,7 +35,7 @@ const LOOPBACK_CHAIN: &str = "publish-loopback";
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
 
-/// Chains with a hook that have other names in layout 1.
+/// The base chains that were renamed after layout 1.
 static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (INET, "postrouting", &masquerade::BASE),
     (INET, "forward", &isolation::BASE),
@@ -46,7 +46,7 @@ static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
-/// Shared chains whose names begin with another word in layout 1.
+/// The kinds of shared chains whose name prefix was changed after layout 1.
 static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("outside-", &masquerade::SUBNET),
     ("internal-", &isolation::INTERNAL),
@@ -59,7 +59,7 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("inbound6-routed-", gateway_mode::KINDS[3]),
 ];
 
-/// The maps of layout 1 that have the elements of [`CHAIN_OWNERS`].
+/// The maps in which layout 1 records who needs each shared chain. [`CHAIN_OWNERS`] replaces them.
 const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
 /// The sets that have other names in layout 1, each with the set that inherits its elements. `None` means that the
@@ -230,8 +230,8 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Converts layout 1's list of addresses in firewalld zones. Each address gets a record for accept rules, and
-    /// leaves its zone when that record is deleted.
+    /// Converts the elements in which layout 1 lists the container addresses that it has added to firewalld zones. Each
+    /// address gets an empty `accept-…` chain, because cnm removes an address from its zone when it deletes that chain.
     fn convert_addresses(&mut self, addresses: Vec<Element>) {
         for address in addresses {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
@@ -254,14 +254,15 @@ impl Upgrade {
         }
     }
 
-    /// Converts the owners of shared chains. Their comments mark them as outdated, because their networks may lack
-    /// rules that 0.1.0 and later releases create.
+    /// Converts the elements that record which network needs which shared chain. The new elements' comments flag the
+    /// networks as outdated, because they may lack rules that 0.1.0 and later releases create.
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
-            // Do not add the writer mark: the old element may come from a saved ruleset.
+            // Copy `has_writer_mark` instead of setting it. The old element may have been restored from a saved
+            // ruleset, and cnm recognises such elements by the missing mark.
             self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }

@@ -13,7 +13,8 @@ use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
 const CHAIN: &str = "vxlan";
 
-/// The overlays. In these sets, the VXLAN network identifier is in the first three bytes of the mark.
+/// The set in which 0.1.0-beta lists its overlays by UDP port and VNI. In this set and the following sets, the VNI
+/// fills the first three bytes of the field with the type `mark`.
 static NETWORKS: Set = set("vxlan_networks", &[DataType::Port, DataType::Mark]);
 static HOSTS4: Set = set("vxlan_hosts4", &[DataType::Port, DataType::Mark, DataType::Ipv4]);
 static HOSTS6: Set = set("vxlan_hosts6", &[DataType::Port, DataType::Mark, DataType::Ipv6]);
@@ -28,7 +29,8 @@ pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
-/// Deletes a network's overlays, then their senders. In the other order, `overlay-agent` could add hosts again.
+/// Deletes a network's elements from the VXLAN sets of 0.1.0-beta. The overlays go before their allowed senders,
+/// because `overlay-agent` could add senders again as long as the overlay is listed.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
