@@ -76,7 +76,8 @@ impl DhcpSocket {
             libc::setsockopt(descriptor, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
         })?;
 
-        // On a port of a bridge, only sockets for all protocols receive packets.
+        // Bind to `ETH_P_ALL`, not to IPv4: if the link is a bridge port, a socket for a single protocol receives
+        // nothing.
         let address = sockaddr_ll { sll_protocol: (libc::ETH_P_ALL as u16).to_be(), ..socket.address(Mac([0; 6])) };
         // SAFETY: the pointer and the length describe `address`, which outlives the call.
         Errno::result(unsafe { libc::bind(descriptor, (&raw const address).cast(), ADDRESS_LENGTH) })?;

@@ -83,8 +83,8 @@ impl Kernel for Linux {
         // else.
         let length = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
         if length != 6 {
-            // A seccomp filter may forbid getrandom(2). The process id and the clock are different enough for a MAC
-            // address.
+            // A seccomp filter may forbid getrandom(2). Fall back to the process id and the clock: a MAC address has to
+            // be unique, but not unpredictable.
             let clock = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
             let mixed = u64::from(clock.subsec_nanos()) ^ (u64::from(std::process::id()) << 24);
             bytes.copy_from_slice(&mixed.to_le_bytes()[..6]);

@@ -37,7 +37,7 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     }
     let is_loaded_by = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
-        // The kernel requests the module by this alias.
+        // `rtnl-link-<kind>` is the module alias that the kernel passes to modprobe(8) for a kind of link.
         Some(kind) => Ok(link::exist_only_of_kind(sockets, kind)? || is_loaded_by(&format!("rtnl-link-{kind}"))),
         None => Ok(is_loaded_by(module)),
     }
@@ -53,7 +53,8 @@ fn has_action(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     has_kind(sockets, &format!("ask for the action {kind}"), |batch| tc::request_action_without_options(batch, kind))
 }
 
-/// Sends a request without the required options. The error tells whether the kernel has the kind.
+/// Whether the kernel supports a kind of qdisc or tc action. `request` tries to create one without its required
+/// options, which fails with `EINVAL` if the kernel knows the kind, and with `ENOENT` otherwise.
 fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch)) -> Result<bool, KernelError> {
     match sockets.send(Netns::Host, what, request)? {
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(true),

@@ -118,11 +118,12 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(IFA_SCOPE) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
         RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
-        // The route of an address's subnet. `struct rtmsg` has the table and the protocol at these offsets.
+        // A route that the kernel had created for an address's subnet (`proto kernel`) was deleted. Bytes 4 and 5 of
+        // `struct rtmsg` are the table and the protocol.
         RTM_DELROUTE if matches!(message.payload.get(4..6), Some(&[table, RTPROT_KERNEL]) if table != RT_TABLE_LOCAL) => {
             message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
         }
-        // `struct rtmsg` has the length of the destination's prefix at this offset.
+        // A default route was added: byte 1 of `struct rtmsg`, the destination's prefix length, is 0.
         RTM_NEWROUTE if message.payload.get(1) == Some(&0) => Some(HostChange::LinkImproved),
         RTM_DELRULE => rule::parse(&Message { kind: RTM_NEWRULE, ..*message }).map(|_| HostChange::RuleDeleted),
         RTM_NEWNETCONF => {

@@ -101,7 +101,7 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
     let start = Instant::now();
     while !is_namespace(path) {
         let left = PollTimeout::try_from(timeout.saturating_sub(start.elapsed())).unwrap_or(PollTimeout::MAX);
-        // The kernel reports each change of the mounts once, as an exceptional condition.
+        // Wait for the next mount or unmount, which the kernel signals by `POLLPRI` on the mount table in /proc.
         if poll(&mut [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)], left)? == 0 {
             return Ok(false);
         }

@@ -24,8 +24,8 @@ pub const BROADCAST: Mac = Mac([0; 6]);
 /// An entry of a forwarding or neighbour table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Entry {
-    /// In the forwarding table of a VXLAN device: the host of a MAC address. For [`BROADCAST`], there is an entry for
-    /// each host.
+    /// An entry in a VXLAN device's forwarding table, which says to which host frames for a MAC address are sent. The
+    /// address [`BROADCAST`] has one entry for each host.
     Tunnel {
         /// The MAC address.
         mac: Mac,
@@ -127,7 +127,7 @@ pub fn delete(batch: &mut Batch, index: u32, entry: Entry) {
 fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, origin: Origin) {
     let (learnt, neighbour_state) = match origin {
         Origin::Local => (0, NUD_PERMANENT),
-        // FRR uses NOARP for remote endpoints, too.
+        // Use the state NOARP for endpoints on other hosts, as the routing daemon FRR does with EVPN.
         Origin::ControlPlane => (NTF_EXT_LEARNED, NUD_NOARP),
     };
     // NTF_SELF is the forwarding table of the device itself, NTF_MASTER the table of its bridge. For a bridge, NOARP is

@@ -64,7 +64,8 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     header[offset::TABLE] = table.unwrap_or(0);
     // RTPROT_UNSPEC deletes a route of any protocol, including a route of the kernel or of a routing daemon.
     header[offset::PROTOCOL] = match kind {
-        // systemd-networkd deletes routes without a link if they have another protocol.
+        // Label `unreachable` routes (link 0) as `proto kernel`. Otherwise systemd-networkd deletes them as foreign
+        // routes.
         RTM_NEWROUTE if route.link == 0 => RTPROT_KERNEL,
         RTM_NEWROUTE => RTPROT_BOOT,
         _ => RTPROT_UNSPEC,

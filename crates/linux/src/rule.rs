@@ -50,11 +50,11 @@ fn rule_message(batch: &mut Batch, kind: u16, flags: u16, rule: &RoutingRule) {
     if let RuleAction::Lookup(table) = rule.action {
         batch.u32(FRA_TABLE, table);
     }
-    // systemd-networkd deletes rules with any other protocol when it configures a link
-    // (`ManageForeignRoutingPolicyRules=`).
+    // Label the rule as `proto kernel`. Otherwise systemd-networkd deletes it as a foreign rule whenever it configures
+    // a link (`ManageForeignRoutingPolicyRules=`).
     batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
-    // The mark only says which network the rule belongs to. With the mask 0 the kernel does not compare it with
-    // packets.
+    // Use the fwmark field to store which network the rule belongs to. With the mask 0, the field has no effect on
+    // which packets match.
     batch.u32(FRA_FWMARK, rule.network);
     batch.u32(FRA_FWMASK, 0);
 }
@@ -100,7 +100,7 @@ pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
 /// `main`.
 pub(crate) fn add_for_source(batch: &mut Batch, rule: &SourceRule) {
     source_message(batch, RTM_NEWRULE, flags::CREATE | flags::EXCL, rule);
-    // systemd-networkd in the container deletes rules with any other protocol.
+    // Label the rule as `proto kernel`. Otherwise a systemd-networkd in the container deletes it as a foreign rule.
     batch.u8(FRA_PROTOCOL, RTPROT_KERNEL);
 }
 

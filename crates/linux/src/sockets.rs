@@ -1,4 +1,5 @@
-//! The rtnetlink sockets of one call, and requests that return objects.
+//! The rtnetlink sockets that one plugin invocation uses for the host and the sandbox, and helpers that get or dump
+//! kernel objects through them.
 
 use std::fs::File;
 use std::os::fd::RawFd;
@@ -34,7 +35,8 @@ impl Sockets {
         Ok(Self { host, sandbox: None, sandbox_netns, host_links: Vec::new() })
     }
 
-    /// Remembers the index of a host link. Only the latest are kept, because daemons look up links for months.
+    /// Caches the index of a host link. Only the most recent links are kept, so that the cache does not grow without
+    /// limit in a daemon.
     pub(crate) fn remember_link(&mut self, name: &str, index: u32) {
         self.host_links.retain(|(cached, _)| cached != name);
         if self.host_links.len() == MAX_HOST_LINKS {
@@ -141,7 +143,7 @@ pub(crate) fn open_rtnetlink() -> Result<Netlink, KernelError> {
     Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io("open an rtnetlink socket", &error))
 }
 
-/// Returns the error of a request for the sandbox in a call that has none.
+/// Returns the error for a request that needs a sandbox when no sandbox was opened.
 fn no_sandbox() -> KernelError {
     KernelError::other("enter the sandbox", "it does not exist any more")
 }

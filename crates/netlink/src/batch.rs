@@ -122,7 +122,7 @@ impl Batch {
         fill(self);
         let length = u16::try_from(self.bytes.len() - at).unwrap_or(u16::MAX);
         self.bytes[at..at + 2].copy_from_slice(&length.to_ne_bytes());
-        // Updates the length of the message. The attributes in the nest have done that already, but there may be none.
+        // Update `nlmsg_len` in case the nested attribute is empty. Otherwise adding its content has already done so.
         self.pad();
     }
 

@@ -49,7 +49,8 @@ impl Netlink {
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_netlink_get_strict_chk(true);
-        // The default, `net.core.rmem_default`, may be small. Only root on the host may exceed `net.core.rmem_max`.
+        // Enlarge the receive buffer, because `net.core.rmem_default` may be small. Only root on the host may exceed
+        // `net.core.rmem_max`.
         let _ =
             setsockopt(&socket, RcvBufForce, &SOCKET_BUFFER).or_else(|_| setsockopt(&socket, RcvBuf, &SOCKET_BUFFER));
         Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(RECEIVE_BUFFER) })
@@ -118,7 +119,8 @@ impl Netlink {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    // Until the buffer is empty, the kernel drops all further messages without an error.
+                    // Drain the receive buffer: after an overflow, the kernel silently drops all new messages until the
+                    // buffer is empty.
                     while self.socket.recv(&mut self.buffer, RECEIVE_FLAGS).is_ok() {
                         self.buffer.clear();
                     }

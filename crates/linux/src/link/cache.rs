@@ -72,8 +72,8 @@ pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
     guard
 }
 
-/// Whether a link may change without a notification: the kernel does not report the alias and the group of a link that
-/// is down. Links without a group are not cnm's, and are ignored.
+/// Whether a cached link must be looked up again on each use. While a link is down, the kernel sends no notification
+/// when its alias or group changes. This matters only for cnm's links, which have a group other than 0.
 fn is_unsettled(link: &Link) -> bool {
     !link.up && link.group != 0
 }

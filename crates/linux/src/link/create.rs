@@ -133,7 +133,8 @@ impl Creation<'_> {
         match self.request_in_sandbox(sockets, name, references)? {
             Ok(()) => self.look_up(sockets, Netns::Sandbox, name),
             Err(refusal) if refusal.errno == Errno::EEXIST as i32 => match &self.spec.temporary_name {
-                // Kernels before 6.15 also refuse a name that a link of the parent's namespace has.
+                // Kernels before 6.15 also return EEXIST if the name is taken on the host, although the link is created
+                // in the sandbox. In that case, create the link under a temporary name, and rename it.
                 Some(temporary) if get(sockets, Netns::Host, &LinkName::Name(name.clone()))?.is_some() => {
                     self.create_then_rename(sockets, temporary, references)
                 }

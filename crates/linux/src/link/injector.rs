@@ -85,7 +85,8 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Closing the file deletes the link, too, but a veth only some time later. So errors do not matter.
+        // Delete the link explicitly, because a veth disappears only some time after its socket is closed. Ignore
+        // errors: closing `self.file` deletes the link in any case.
         let header = header(0, self.index, 0, 0);
         let _ = send(&mut self.sockets, |batch| {
             batch.message(libc::RTM_DELLINK, flags::ACK, &header);

@@ -12,7 +12,7 @@ use crate::sockets::{Sockets, open_rtnetlink, refused};
 /// Looks up one link by its name or index. `None` if there is no such link.
 pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Result<Option<Link>, KernelError> {
     let what = || format!("look up {name} {netns}");
-    // The kernel answers with ERANGE if no link can have a name of this length.
+    // ERANGE also means that there is no such link: the name is too long for a link name.
     let absent = [Errno::ENODEV, Errno::ERANGE];
     let link = sockets.get(netns, &what, &absent, |batch| request_one(batch, name), parse)?;
     if let (Netns::Host, Some(link)) = (netns, &link) {
@@ -81,8 +81,8 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     }
 }
 
-/// Whether a dump filtered by `kind` has only links of that kind, which shows that the kernel knows the kind. The
-/// kernel ignores a filter for an unknown kind, and lists all links.
+/// Whether the kernel knows a kind of link. The test is a link dump filtered by `kind`: the kernel ignores the filter
+/// for an unknown kind, so the dump then contains links of other kinds.
 pub(crate) fn exist_only_of_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);

@@ -162,7 +162,8 @@ pub(super) fn request_one(batch: &mut Batch, name: &LinkName) {
     let index = if let LinkName::Index(index) = name { *index } else { 0 };
     batch.message(RTM_GETLINK, 0, &header(0, index, 0, 0));
     if let LinkName::Name(name) = name {
-        // Both attributes find a link by any of its names. Only alternative names can be long.
+        // `IFLA_IFNAME` finds a link by its name or an altname, but holds at most 15 bytes. A longer name must be an
+        // altname, and needs `IFLA_ALT_IFNAME`.
         let is_long = (IFNAMSIZ..=MAX_ALTERNATIVE_NAME).contains(&name.len());
         batch.text(if is_long { IFLA_ALT_IFNAME } else { IFLA_IFNAME }, name);
     }

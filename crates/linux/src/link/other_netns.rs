@@ -42,7 +42,7 @@ pub(crate) fn find_in_other_netns(
             continue;
         };
 
-        // The kernel ignores the filter if the module for this kind is not loaded.
+        // Filter by kind again: the kernel ignores the dump's filter if the module for this kind is not loaded.
         let mut links = links.iter().filter(|other| kind.is_none_or(|kind| other.link.kind.name() == kind));
         if let Some(link) = links.find(|other| wanted(other)) {
             return Ok(SearchResult::Found(link.clone()));
@@ -57,8 +57,9 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
 }
 
-/// Returns the links in the namespace `netns_id`, with `parent_netns` as the host sees it. `kind` is a filter for the
-/// kernel. Sets `host_id` if the dump has caused the kernel to assign an ID to the host's namespace.
+/// Returns the links in the namespace `netns_id`, and asks the kernel to list only links of `kind`. Each link's
+/// `parent_netns` is converted to the host's view, in which `None` means the host. `host_id` is the netns ID of the
+/// host's own namespace; it is updated if the kernel assigns that ID during the dump.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,
@@ -67,7 +68,8 @@ fn list(
 ) -> Result<Vec<OtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-        // The kernel gives the host an id when it lists a link whose parent is on the host.
+        // Look up the host's own netns ID again: the kernel assigns it when it first lists a link whose parent is on
+        // the host.
         *host_id = get_host_id(sockets)?;
     }
 

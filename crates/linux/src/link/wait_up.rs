@@ -34,7 +34,7 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
 
     let mut events = open_rtnetlink()?;
     events.join(RTNLGRP_LINK).map_err(failed)?;
-    // The link may have come up before the socket received events.
+    // Look the link up again: if it came up just before the subscription, no notification will arrive.
     link = look_up()?;
 
     let deadline = Instant::now() + UP_TIMEOUT;

@@ -138,7 +138,7 @@ const fn address_offset(filter: &SubnetFilter) -> u32 {
 
 /// Creates a filter that puts the packets of a subnet into a class.
 fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
-    // Filters with the same priority must have the same protocol.
+    // IPv4 and IPv6 need different priorities, because the kernel allows only one protocol per filter priority.
     let (priority, protocol) = match filter.subnet {
         IpNet::V4(_) => (16, ETH_P_IP),
         IpNet::V6(_) => (15, ETH_P_IPV6),
