@@ -47,6 +47,6 @@ pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<
     if nft.ask(&[Request::Chain(INET, &chain)])?.replies[0].exists() {
         return Ok(());
     }
-    let message = "the network does not have \"ingress\": true in the entry of vxlan-overlay";
+    let message = "ingress is disabled for this network; set \"ingress\": true in the entry of vxlan-overlay";
     Err(KernelError::other("publish ports on every host", message))
 }

@@ -127,7 +127,7 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
             let difference = if is_untouched && !existing.is_empty() {
                 format!("accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables")
             } else if existing.len() > wanted.len() {
-                format!("accepts connections to {subnet} by surplus rules from cnm; see acceptPublishedPorts")
+                format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")
             } else if let Some(place) = existing.iter().find_map(|index| default.find_misplacement(*index)) {
                 format!("accepts {subnet} {place}")
             } else if default.refuses && existing.len() < wanted.len() {
