@@ -57,7 +57,8 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
             Exit::Terminated => return Ok(()),
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
-                // If the host only got its previous address back, the administrator needs no notice.
+                // Remember the old address, so that `cnm overlay` can warn about the change. No warning is needed if
+                // the host has only returned to the address that it had before.
                 let has_returned =
                     process.previous_address.is_some_and(|(previous, _)| process.machine.has_address(previous));
                 process.previous_address = if has_returned { None } else { Some((address.ip(), Instant::now())) };

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// How long after its start the agent keeps what its previous process wrote about a host that has sent no heartbeat
-/// yet. The host may still run, and only be unable to reach a seed.
+/// How long a restarted agent keeps the kernel entries and DNS names for a host that has sent no heartbeat yet. That
+/// host's containers may still be running, while the two agents have not found each other again.
 pub(crate) const STALE_TIME: Duration = Duration::from_secs(60);
 
 /// Returns the Unix time in seconds. In tests, it includes the virtual time by which tokio's clock is ahead.

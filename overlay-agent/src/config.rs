@@ -44,7 +44,8 @@ pub struct Config {
     pub(crate) encoded_keys: Vec<String>,
     /// The keys that encrypt the datagrams.
     pub(crate) keys: Keys,
-    /// WireGuard's preshared keys, derived from `keys`. Empty with `insecure = true`: then no network can be encrypted.
+    /// WireGuard's preshared keys, derived from `keys`. The list is empty with `insecure = true`, so no network can be
+    /// encrypted then.
     pub(crate) preshared_keys: PresharedKeys,
     /// Whether the cluster runs without a key, so that anybody can send valid gossip.
     pub insecure: bool,
@@ -146,7 +147,8 @@ impl Config {
         let mut seeds = Vec::new();
         let mut mistakes = Vec::new();
         let listed_seeds = Strings::split(file.seeds);
-        // A host may be named like the prefix of a token, so a list of valid seeds is never taken for a token.
+        // Detect a join token (`cnm1,…`) that was pasted into `seeds`. A real host may be named `cnm1`, so look for a
+        // token only if some seed is invalid.
         let has_invalid_seed = listed_seeds.iter().any(|seed| parse_seed(seed, port).is_err());
         if has_invalid_seed && contains_token(&listed_seeds.join(",")) {
             mistakes.push(format!("seeds: {MISPLACED_TOKEN}"));
@@ -205,7 +207,8 @@ fn describe(error: &toml::de::Error, text: &str) -> anyhow::Error {
         return anyhow!("{place}: this setting appears twice: delete one of the lines");
     }
 
-    // Omit the parser's reason for a known setting: it calls an IP address without quotes an "invalid float".
+    // For a known setting, show the expected form instead of the TOML parser's message, which can mislead: the parser
+    // calls an unquoted IP address an "invalid float".
     let first_word = line_start.trim_start().split([' ', '\t', '=', ':']).next();
     match SETTINGS.iter().find(|(name, _)| first_word == Some(*name)) {
         Some((name, form)) => anyhow!("{place}: `{name}` needs {form}"),

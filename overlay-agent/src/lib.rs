@@ -2,6 +2,17 @@
 //!
 //! The agent reads this host's containers from the kernel, advertises them to the other hosts by gossip, and writes the
 //! containers of the other hosts to the kernel. The plugin `vxlan-overlay` creates the networks.
+//!
+//! The modules use these terms:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | endpoint | a container's interface, or a host's gateway address on the overlay's bridge |
+//! | definition | an overlay's subnets, and the options that must be the same on all hosts |
+//! | host subnet | the range of an overlay's subnet from which one host assigns addresses |
+//! | claim | a host's reservation of host subnets, which it announces by gossip |
+//! | seed | a host in the configuration that the agent contacts first, to learn the other hosts |
+//! | chitchat | the gossip library |
 
 #![forbid(unsafe_code)]
 

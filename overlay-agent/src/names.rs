@@ -20,8 +20,8 @@ use tracing::warn;
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// A change of a round-trip time is ignored up to this value plus 2 %, because each change rewrites the DNS entries of
-/// that host's containers.
+/// A host's round-trip time counts as changed only if it differs by more than this value plus 2 %. The time is stored
+/// in the DNS entries of that host's containers, so each change rewrites those entries.
 const JITTER: Duration = Duration::from_micros(500);
 
 /// Access to the DNS server's files, as a trait that the simulation can replace. [`Directory`] documents the methods.
@@ -60,13 +60,14 @@ impl NameFiles for Directory {
     }
 }
 
-/// The round-trip times in the files of the DNS server, by tunnel address. Times of up to [`JITTER`] are omitted.
+/// The round-trip time to each host, by tunnel address, as written to the DNS files. The resolver uses the times to
+/// list the nearest containers first. Times of up to [`JITTER`] are omitted.
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
 
 impl RoundTrips {
-    /// Stores the measured times that have changed by more than jitter. Returns whether any has; then call
-    /// [`write_remote`].
+    /// Stores the measured round-trip times, ignoring small fluctuations. Returns `true` if a stored time has changed.
+    /// The caller must then rewrite the DNS files with [`write_remote`].
     pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
         let steady = measured.into_iter().map(|(vtep, time)| {
             let written = self.of(vtep);
@@ -100,7 +101,7 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     upgrade::migrate_dns_names(&directory)?;
 
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC)?;
-    // A complete file is renamed to its final name, which is IN_MOVED_TO.
+    // Plugins replace a file by renaming a temporary file, so watch for IN_MOVED_TO instead of writes.
     inotify.add_watch(&directory.networks(), AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE)?;
 
     // A thread, because tokio cannot wait for an inotify descriptor without unsafe code.
@@ -117,7 +118,8 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
     for network in networks.values_mut() {
         let names_by_address = files.local_names(&network.definition.name)?;
         for Endpoint { addresses, names, .. } in network.endpoints.values_mut() {
-            // Skip the first element, the container id, so that a name that equals the id is still added.
+            // `names[0]` is the container id, which does not resolve. Leave it out of the duplicate check, so that a
+            // DNS name that equals the id is still added.
             let mut listed: HashSet<String> = names.iter().skip(1).cloned().collect();
             let known = addresses.iter().filter_map(|address| names_by_address.get(address)).flatten();
             names.extend(known.filter(|name| listed.insert((*name).clone())).cloned());

@@ -13,8 +13,8 @@ pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 /// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// The networks with `ingress`, and the IPv4 ingress addresses of this host in each. `None`: this host has no host
-/// subnet yet.
+/// The networks with `ingress`, each with the range of virtual IPv4 addresses that this host uses as DNAT targets for
+/// remote containers. The range is derived from the host subnet, so it is `None` until this host has one.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
@@ -43,7 +43,7 @@ pub struct RemoteNetwork {
     pub vteps: BTreeSet<IpAddr>,
     /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// Each host's range of IPv4 ingress addresses, by the host's tunnel address.
+    /// The range of virtual IPv4 addresses that each host uses as DNAT targets in the routing mesh, by tunnel address.
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 

@@ -46,7 +46,10 @@ struct Arguments {
     token: bool,
 }
 
-/// Reads the command line, and runs until a signal ends the process.
+/// Reads the command line, and runs the agent until a signal ends the process.
+///
+/// The runtime has a worker thread besides the main thread, so that heartbeats are still sent while the main loop
+/// blocks on the kernel or on a lock.
 // The agent's main loop sometimes waits for the kernel or for a lock. The second thread still sends heartbeats then.
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 pub async fn main() -> ExitCode {
@@ -61,7 +64,8 @@ pub async fn main() -> ExitCode {
     if arguments.new_key {
         return print_new_key();
     }
-    // chitchat logs a warning when it copies the state of a host that returns after a long time. That is normal.
+    // Hide the warnings of the gossip library chitchat. It warns about normal events, such as resending the whole state
+    // when a host returns after a long time.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info,chitchat=error".into());
     let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
     format.with_env_filter(filter).with_writer(Log(Level::Info)).init();

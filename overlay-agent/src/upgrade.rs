@@ -2,6 +2,9 @@
 //! host.
 //!
 //! Agents of 0.1.0-beta send no id, no version and no claims. The fields that they omit have `#[serde(default)]`.
+//!
+//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
+//! addresses.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,20 +25,24 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// Returns the address that selects the host subnet of a host without a claim ([`model::preferred_host_subnet`]).
+/// Returns the address from which [`model::preferred_host_subnet`] computes the host subnet of a host that advertises
+/// no reservation. Returns `None` if that host uses no host subnet in the network.
 ///
-/// A host with 0.1.0-beta uses that host subnet in every network. After an upgrade, the host keeps it in the networks
-/// where it has a `vtep`, until its next container triggers a claim.
+/// 0.1.0-beta, which has no `id`, reserves nothing: it derives its host subnet from its address in every network. After
+/// an upgrade, the host keeps that subnet in each network where it has a tunnel address (`vtep`), until its next ADD
+/// makes a reservation.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }
 
-/// Whether a remembered host ran 0.1.0-beta. Then any host that appears at its address is that host after its upgrade.
+/// Whether a remembered host can only be identified by its address, because it ran 0.1.0-beta, which has no host id. A
+/// host that later appears at that address is assumed to be the same host after an upgrade.
 pub(crate) const fn is_known_by_address(id: Option<HostId>) -> bool {
     id.is_none()
 }
 
-/// Migrates the firewall's sets of VXLAN senders, to which 0.1.0-beta writes until it is restarted.
+/// Migrates the nftables sets of allowed VXLAN senders from the layout of 0.1.0-beta. The new agent does this at its
+/// start, because the old agent writes to the old sets for as long as it runs.
 pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), KernelError> {
     firewall.upgrade_overlays()
 }

@@ -1,4 +1,5 @@
-//! The definition of a network that hosts send each other.
+//! The definition of an overlay: its subnets and the options that must be the same on all hosts. Agents send
+//! definitions to each other, so that every host can create the same network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +24,8 @@ pub struct OverlayDefinition {
     pub mtu: Option<u32>,
     /// The subnets.
     pub subnets: BTreeSet<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
+    /// For each subnet that is divided between the hosts, the prefix length of the range that one host gets (its host
+    /// subnet). For example, 10.94.0.0/16 with the value 24 gives each host a /24.
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the packets between the hosts.
     #[serde(default)]
@@ -103,8 +105,8 @@ impl OverlayDefinition {
     /// either definition is skipped.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<Difference> {
-        // The pattern has no `..`, so that a new field cannot be forgotten here. The MTU is not compared, because it
-        // may be changed on one host after the other.
+        // The pattern has no `..`, so a new field causes a compile error until it is handled here. The MTU is not
+        // compared, because it differs while an administrator changes it host by host.
         let Self {
             name: _,
             vni,

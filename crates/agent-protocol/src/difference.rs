@@ -1,4 +1,6 @@
 //! Compares the settings of two definitions of a network.
+//!
+//! A definition consists of an overlay's subnets and the options that must be the same on all hosts.
 
 use std::fmt::Display;
 

@@ -3,6 +3,9 @@
 //!
 //! The plugin does not use these types: it parses the few keys that it needs itself. One of the plugin's tests checks
 //! that both agree.
+//!
+//! A host subnet is the range of an overlay's subnet from which one host assigns addresses. A host reserves ("claims")
+//! its host subnets by announcing them to the other hosts.
 
 #![forbid(unsafe_code)]
 
@@ -114,8 +117,8 @@ pub enum Request {
     },
     /// Advertises a network that was created on this host, so that other hosts can create it with the same settings.
     Define(OverlayDefinition),
-    /// Reports that `cnm network rm` was run on this host, which may then create the network with other settings. The
-    /// cluster forgets the network when no host has it any more.
+    /// Reports that `cnm network rm` has removed a network on this host. Afterwards, this host may create the network
+    /// again with other settings. The cluster forgets the network when no host has it any more.
     Forget {
         /// The network's name.
         name: String,
@@ -147,7 +150,8 @@ pub enum Request {
     Leave {},
 }
 
-/// A network, as the plugin's configuration on this host defines it.
+/// The payload of `Request::Check`: a network as the plugin's configuration on this host defines it. The agent checks
+/// it for conflicts with other hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
@@ -162,8 +166,8 @@ pub struct Check {
     // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
-    /// The host subnets from which the plugin would assign addresses. The agent may replace a host subnet that lies in
-    /// one of the subnets of `host_prefixes`.
+    /// The address ranges (host subnets) from which the plugin proposes to assign addresses on this host. If a range
+    /// lies in a subnet listed in `host_prefixes`, the agent may choose another range instead.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of its host subnets.
@@ -173,7 +177,8 @@ pub struct Check {
     /// The static IP addresses that were requested for the container.
     #[serde(default)]
     pub requested: BTreeSet<IpAddr>,
-    /// Whether a container is about to be connected, so that the agent must claim host subnets for this host.
+    /// Whether the agent must reserve address ranges (host subnets) for this host, because a container is about to be
+    /// connected.
     #[serde(default)]
     pub claim: bool,
     /// Whether ports of containers are published on every host.
@@ -220,7 +225,7 @@ impl Check {
     }
 }
 
-/// The host subnets of this host in a network.
+/// The ranges of a network's subnets from which only this host assigns addresses, with this host's gateways.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostSubnets {
     /// The subnets from which this host assigns addresses.
@@ -242,7 +247,7 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The layout version of the nftables tables in which the agent lists the hosts that may send VXLAN packets.
+        /// The version of the nftables layout that the agent expects when it writes the sets of allowed VXLAN senders.
         firewall_layout: u32,
         /// This host's subnets, if the request asks for them.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
@@ -258,8 +263,8 @@ pub enum Response {
     Network {
         /// The network's definition. `None` if no host has the network.
         network: Option<OverlayDefinition>,
-        /// Whether this host must create the network with exactly this definition. After a removal of the network,
-        /// other settings are allowed.
+        /// Whether this host must create the network with exactly this definition. A host that has removed the network
+        /// may create it again with other settings.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
     },

@@ -1,4 +1,6 @@
 //! The state of the cluster, as `cnm overlay` and the metrics show it.
+//!
+//! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +25,7 @@ pub struct Status {
     pub address: Option<SocketAddr>,
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
-    /// The layout version of the nftables tables in which the agent lists the hosts that may send VXLAN packets.
+    /// The version of the nftables layout that the agent expects when it writes the sets of allowed VXLAN senders.
     // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -51,11 +53,15 @@ pub struct Host {
     pub address: SocketAddr,
     /// Whether a heartbeat of the host's agent has arrived recently.
     pub alive: bool,
-    /// Whether the host neither sends heartbeats nor answers pings. The entries for its containers are then removed.
-    /// The host stays listed for a day, or as long as it has host subnets.
+    /// Whether the host is down: it sends no heartbeats and answers no pings. The agent then deletes the FDB and
+    /// neighbour entries for the host's containers. The status lists such a host for a day, or as long as host subnets
+    /// are reserved for it.
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
+    ///
+    /// COMPAT(0.1.0): the field is missing if this host runs 0.1.0-beta, or if this host runs 0.1.0 and the other host
+    /// runs 0.1.0-beta.
     // COMPAT(0.1.0): an agent of 0.1.0-beta never reports the field, and one of 0.1.0 lacks it for hosts with
     // 0.1.0-beta.
     #[serde(default)]

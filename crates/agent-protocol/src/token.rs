@@ -1,4 +1,6 @@
 //! The token of `cnm cluster join`: `cnm1,PORT,SEED…,KEY…`. It needs no quotes in a shell.
+//!
+//! Each SEED is the address of a cluster member that the new host contacts first.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,7 +12,8 @@ const PREFIX: &str = "cnm1";
 const INSECURE: &str = "insecure";
 /// The length of 32 bytes in base64.
 const KEY_LENGTH: usize = 44;
-/// A run of at least this many base64 characters is hidden, because it may belong to a key. Ordinary words are shorter.
+/// `hide_keys` masks every sequence of at least this many base64 characters, because it may be part of a key. Ordinary
+/// words are shorter.
 const KEY_PART_LENGTH: usize = 16;
 
 /// What a host needs to join a cluster.

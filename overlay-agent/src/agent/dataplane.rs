@@ -24,7 +24,8 @@ pub(super) struct Dataplane {
     pub(super) round_trips: RoundTrips,
     /// One error message for each change that has failed since the last full update.
     pub(super) failures: BTreeSet<String>,
-    /// Whether the ingress rules are not written yet, because not all hosts have answered after the start.
+    /// Whether writing the ingress rules is postponed, because the agent has just started and is still waiting for
+    /// other hosts' containers.
     is_ingress_deferred: bool,
 }
 
@@ -76,8 +77,8 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Drains the container that the host's `links` lead to. Returns the networks in which the container has ingress
-    /// ports.
+    /// Stops new ingress connections to the container whose host-side veths are `links`. Returns the networks in which
+    /// the container has ingress ports.
     pub(super) fn drain(&mut self, links: &[String]) -> Result<BTreeSet<String>, KernelError> {
         self.ingress.drain(links, &self.local, &self.kernel)
     }
@@ -101,8 +102,10 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records the hosts whose containers are all known. Call this before each write. Otherwise, if such a host leaves,
-    /// its entries would be mistaken for entries of the previous agent process, and kept.
+    /// Records the hosts whose full list of containers has arrived. Call this before each write to the kernel.
+    ///
+    /// After a restart, the agent keeps the kernel's entries for all hosts that are not recorded here, because their
+    /// lists may still arrive. So if a host left before it was recorded, its stale entries would be kept, too.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());

@@ -16,7 +16,8 @@ use crate::probe::sockets::{Destination, ProbeSockets};
 /// How long a heartbeat must be missing before its host is pinged. Heartbeats are often this late, but a needless ping
 /// does less harm than noticing a failed host late.
 const PING_AFTER: Duration = Duration::from_millis(500);
-/// How long a nearby host has to answer a ping. The kernel repeats a lost ARP request after a second.
+/// The ping timeout for a host with a short round-trip time. It exceeds one second, because the kernel waits that long
+/// before it repeats a lost ARP request.
 const PING_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Pause between two pings of a host that answers although it sends no heartbeats.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +72,8 @@ impl Probe {
     /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
     /// key. If so, logs the reason.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // An answer alone is not enough: a stolen machine still answers pings after the cluster's key was rotated.
+        // A ping reply alone does not keep a host in the cluster. A key rotation must lock out a stolen machine,
+        // although that machine still answers pings.
         let is_running = self.has_answered && members.may_have_key(self.host);
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {

@@ -27,15 +27,15 @@ use crate::probe::sockets::{KernelSockets, ProbeSockets};
 /// The host on which an agent runs: the real host, or a simulated host in tests.
 #[async_trait(?Send)]
 pub(super) trait Machine {
-    /// See [`own_address::find`].
+    /// Finds the address at which the other hosts reach this host. See [`own_address::find`].
     async fn find_address(&self, config: &Config) -> anyhow::Result<IpAddr>;
-    /// See [`own_address::find_changed`].
+    /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
-    /// See [`own_address::has`].
+    /// Whether `address` is assigned to this host.
     fn has_address(&self, address: IpAddr) -> bool;
-    /// See [`Encryption::open`].
+    /// Opens the WireGuard device. See [`Encryption::open`].
     fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption;
-    /// See [`Cluster::start`].
+    /// Opens the agent's UDP port, and starts the gossip. See [`Cluster::start`].
     async fn start_cluster(
         &self,
         config: &Config,
@@ -45,9 +45,9 @@ pub(super) trait Machine {
     /// Opens the forwarding tables, the DNS files and the ingress rules. `drained_path` is the file that lists the
     /// drained containers.
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
-    /// See [`kernel::watch_overlays`].
+    /// Subscribes to the netlink notifications that concern overlays. See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;
-    /// See [`names::watch_files`].
+    /// Watches the files with the DNS names of local containers. See [`names::watch_files`].
     fn watch_names(&self) -> Arc<Notify>;
     /// Returns the sockets for pings and port tests.
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets>;

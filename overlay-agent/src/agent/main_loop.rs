@@ -1,4 +1,8 @@
-//! The main loop: waits for an event, and does the work that it needs.
+//! The agent's main loop: reacts to netlink notifications, gossip, requests, signals and timers, and keeps the kernel
+//! in sync with the cluster.
+//!
+//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
+//! addresses.
 
 mod requests;
 
@@ -30,7 +34,7 @@ use crate::problem::{Problem, network_problem};
 
 /// How often the kernel is compared with the cluster, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the WireGuard peers are updated, and the round-trip times in the DNS files.
+/// How often the agent updates the WireGuard peers, and the round-trip times by which the resolver sorts addresses.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,9 +78,11 @@ pub(super) struct Agent<'a> {
     probe_sockets: Arc<dyn ProbeSockets>,
     liveness: Liveness,
     paths: Paths,
-    /// The last accepted [`Check`], unless it came from ADD or had fixed host subnets. Commands that create a network
-    /// call STATUS, and then send [`Request::Define`]. The definition alone is not enough to claim host subnets, so the
-    /// claim uses this check.
+    /// The last accepted [`Check`], kept to reserve this host's address ranges (host subnets) for a new network.
+    ///
+    /// A command that creates a network first calls the plugin's STATUS, which sends a `Check`, and then sends
+    /// [`Request::Define`]. The agent reserves the ranges at `Define`, but needs the tunnel address from the `Check`.
+    /// The field is `None` if the `Check` came from ADD, or if the configuration sets the ranges itself.
     last_status_check: Option<Check>,
     /// The current problems that have been logged, so that each is logged only once.
     logged: BTreeSet<Problem>,
@@ -196,7 +202,8 @@ impl<'a> Agent<'a> {
     async fn on_request(&mut self, request: PendingRequest) -> Work {
         let work = match request.request {
             Request::Drain { .. } => Work::LocalPorts,
-            // `cnm network rm` has deleted the claim's file. The full update notices that, and releases the claim.
+            // `cnm network rm` has deleted the state file that reserves this host's subnets in the network. A full
+            // update notices the missing file, and releases the subnets.
             Request::Forget { .. } => Work::Everything,
             _ => Work::Nothing,
         };

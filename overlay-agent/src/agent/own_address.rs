@@ -1,4 +1,6 @@
 //! Finds the address of this host by which the other hosts reach it.
+//!
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -22,7 +24,7 @@ const DISCARD_PORT: u16 = 9;
 /// is ready.
 pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
     if let Some(address) = config.address {
-        // This also fails during duplicate address detection (IPv6).
+        // Binding tests whether the address is usable. It also fails while an IPv6 address is still tentative.
         UdpSocket::bind((address, 0))
             .await
             .with_context(|| format!("this host does not have the address {address}"))?;
@@ -45,8 +47,8 @@ pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr
         return None;
     }
 
-    // With several uplinks, the kernel chooses one for each connection. So the address has changed only if no lookup
-    // returns it.
+    // With a multipath route, each lookup may return another uplink's source address. So repeat the lookup, and report
+    // a change only if `current` never appears.
     let is_used = (0..MAX_UPLINK_ATTEMPTS).any(|_| source_address(seeds).is_none_or(|address| address == current));
     if is_used { None } else { source_address(seeds) }
 }
@@ -64,7 +66,7 @@ fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     seeds.iter().map(SocketAddr::ip).chain(outside).find_map(|to| {
         let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
-        // connect(2) of a UDP socket sends no packet.
+        // connect(2) on a UDP socket makes the kernel choose a route and a source address, without sending a packet.
         socket.connect((to, DISCARD_PORT)).ok()?;
         Some(socket.local_addr().ok()?.ip()).filter(|source| !source.is_loopback())
     })

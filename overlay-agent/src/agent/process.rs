@@ -30,10 +30,11 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
-    /// The latest check of each `ingress` network, kept until the agent has read this host's networks. If ADD ran
-    /// before the agent's first start, the agent learns of `ingress` only from a later CHECK or STATUS.
+    /// The plugin's latest `Check` request for each network with `ingress`, kept until the agent has read this host's
+    /// networks from the kernel. The links do not show the option `ingress`. So if ADD ran before the agent's first
+    /// start, only the request from a later CHECK or STATUS reveals the option.
     pub(super) ingress_checks: BTreeMap<Vni, Check>,
-    /// The status requests that wait for their probes.
+    /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
     pub(super) names_changed: Arc<Notify>,

@@ -1,8 +1,21 @@
-//! The files in which the agent saves what must survive a restart.
+//! Saves the state that must survive a restart of the agent, by default in `/var/lib/cni/overlay-agent`.
 //!
-//! The agent works without these files. A file that it cannot write to the state directory is written to a fallback
-//! directory in `/run`, which the systemd unit of every release may write. That copy is deleted as soon as the state
-//! directory has the file, so a file in the fallback directory is always the newer version.
+//! | file | content |
+//! |---|---|
+//! | `id` | the number that identifies this host, even if its address changes |
+//! | `hosts.json` | the other hosts of the cluster |
+//! | `networks.json` | the catalog: the subnets and options of each network in the cluster |
+//! | `seeds.json` | the seeds (configured hosts to contact first) that are known to have been cluster members |
+//! | `VNI.json` | this host's claim in the network with that VNI |
+//!
+//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
+//! addresses. Other programs use the claim files, too: ADD reads them while the agent is not running, and
+//! `cnm network rm` releases a claim by deleting its file.
+//!
+//! A failed write does not stop the agent. The state directory may be full, or read-only under an earlier release's
+//! systemd unit. The agent then writes the file to a fallback directory in `/run`, or else keeps the content only in
+//! memory, and retries periodically. A successful retry deletes the fallback copy. So if both copies exist, the
+//! fallback copy is the newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -38,11 +51,11 @@ pub(crate) struct StateDirectory {
     catalog: Catalog,
     proven_seeds: BTreeSet<SocketAddr>,
     claims: BTreeMap<Vni, SavedClaim>,
-    /// The files that are outdated in `path`, and where their content is instead.
+    /// The files that still have to be written to the state directory, each with the location of its current content.
     unsaved: BTreeMap<StateFile, Location>,
-    /// Why the first of `unsaved` could not be saved.
+    /// The first error from writing to the state directory. It is cleared when all files are saved.
     write_error: Option<String>,
-    /// Why a file could not be read at the start, and when that was.
+    /// The first error from reading a state file at startup, and the time of that error.
     read_error: Option<(String, Instant)>,
 }
 
@@ -54,9 +67,10 @@ enum StateFile {
     Hosts,
     /// The networks of the cluster.
     Networks,
-    /// The seeds that have been hosts of the cluster.
+    /// The configured seeds (hosts to contact first) that are known to have been cluster members.
     Seeds,
-    /// A [`SavedClaim`]. ADD reads it when the agent does not run, and `cnm network rm` deletes it.
+    /// The address ranges that this host has reserved in one network, as a [`SavedClaim`]. ADD reads the file while the
+    /// agent is not running, and `cnm network rm` deletes the file to release the ranges.
     Claim(Vni),
 }
 
@@ -69,12 +83,13 @@ enum Location {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
     own: OwnClaim,
-    /// The host subnets of the agent's response to ADD. `None` until the host uses a host subnet.
+    /// The address ranges and gateways that ADD uses while the agent is not running. `None` until the reservation of a
+    /// range has taken effect.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
-    /// Until when the host subnets belong to this host if the agent does not run (Unix time).
+    /// The Unix time at which the reservation of the host subnets expires, unless the agent renews it.
     expires: u64,
-    /// The tunnel address of the last ADD or CHECK.
+    /// The tunnel address that the plugin reported in its last accepted request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
@@ -99,8 +114,10 @@ impl StateFile {
 }
 
 impl StateDirectory {
-    /// Reads the state that the previous agent process has saved. Without a saved host id, chooses a random id, or
-    /// derives it from `name` and `address` if it cannot be saved.
+    /// Reads the state that the previous agent process has saved.
+    ///
+    /// A host without a saved id gets a random id. If the state directory is not writable, a random id would be lost at
+    /// the next reboot, so the id is derived from the machine id, `name` and `address` instead.
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id);
@@ -112,7 +129,7 @@ impl StateDirectory {
             state.claims.extend(claim.map(|claim| (vni, claim)));
         }
 
-        // Always write the id, which shows at once whether the directory is writable.
+        // Write the id even if it is unchanged, to find out at startup whether the state directory is writable.
         state.id = saved_id.unwrap_or_else(rand::random);
         if state.write_to(path, StateFile::Id).is_err() {
             state.id = saved_id.unwrap_or_else(|| derive_id(name, address));
@@ -134,14 +151,15 @@ impl StateDirectory {
         }
     }
 
-    /// Forgets the claims whose files `cnm network rm` has deleted, and returns their VNIs.
+    /// Returns the VNIs of the networks whose state file `cnm network rm` has deleted, and forgets their saved state.
     pub(crate) fn removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
         removed
     }
 
-    /// Saves this host's claims, if they have changed.
+    /// Saves this host's changed claims (reservations of host subnets), and deletes the files of claims that have
+    /// ended.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
         let ended: Vec<Vni> = self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
         ended.into_iter().for_each(|vni| self.delete_claim(vni));
@@ -156,7 +174,8 @@ impl StateDirectory {
         }
     }
 
-    /// Saves the tunnel address and the host subnets of an accepted request, if they have changed.
+    /// Saves the tunnel address and the host subnets after the agent has accepted the plugin's `check`, so that a later
+    /// ADD can use them without the agent. Writes nothing if they are unchanged.
     pub(crate) fn save_admission(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
         let Some(saved) = self.claims.get_mut(&check.vni) else { return };
         let tunnel = check.local_source.map(|source| SavedTunnel { address: check.local, source }).or(saved.tunnel);
@@ -201,7 +220,8 @@ impl StateDirectory {
         }
 
         for (file, location) in self.unsaved.clone() {
-            // Do not recreate a claim's file that `cnm network rm` has deleted. The next update releases the claim.
+            // Do not recreate a file that `cnm network rm` has deleted. The main loop must find the file missing in
+            // order to release the network's host subnets.
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
@@ -231,8 +251,8 @@ impl StateDirectory {
         Some(Problem::warning(format!("overlay-agent has discarded a damaged file of its state: {error}"), advice))
     }
 
-    /// Reads a file, preferring the copy in the fallback directory. Marks the file as unsaved if the state directory's
-    /// copy is outdated or damaged.
+    /// Reads a state file, preferring the newer copy in the fallback directory. If that copy exists, or if the file is
+    /// damaged, the file is added to `unsaved`, so that `retry` rewrites it in the state directory.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
         if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
             self.unsaved.insert(file, Location::Fallback);
@@ -245,12 +265,13 @@ impl StateDirectory {
         })
     }
 
-    /// Whether the file of a claim was deleted, and not the whole directory.
+    /// Whether `cnm network rm` has deleted a network's state file. If the file `id` is missing too, the whole
+    /// directory was lost, which does not mean that the network was removed.
     fn is_removed(&self, vni: Vni) -> bool {
         self.is_lost(StateFile::Claim(vni)) && !self.is_lost(StateFile::Id)
     }
 
-    /// Whether a file is missing where it was last saved.
+    /// Whether a state file has disappeared from the directory to which it was last written.
     fn is_lost(&self, file: StateFile) -> bool {
         let directory = match self.unsaved.get(&file) {
             None => &self.path,
@@ -283,7 +304,8 @@ impl StateDirectory {
         }
     }
 
-    /// Writes the current content of a file to `directory`. The file of a released claim is deleted.
+    /// Writes a state file from memory to `directory`. Deletes a network's file instead if this host has released its
+    /// claim (its reservation of host subnets) in that network.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
@@ -301,8 +323,10 @@ impl StateDirectory {
     }
 }
 
-/// Returns a host id that is the same after a reboot without being saved. Copies of a virtual machine may have the same
-/// machine id and name, and hosts behind NAT the same address, so the id is made from all three.
+/// Derives a host id that is stable across reboots, for a host that cannot save a random id.
+///
+/// The id is a hash of the machine id, the name and the address, because none of them is unique alone. Cloned virtual
+/// machines may share the machine id and the name, and hosts behind NAT may share the address.
 fn derive_id(name: &str, address: IpAddr) -> HostId {
     let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let hash: [u8; 32] = Sha256::digest(format!("cnm host id, {}, {name}, {address}", machine.trim())).into();
@@ -310,7 +334,7 @@ fn derive_id(name: &str, address: IpAddr) -> HostId {
     HostId::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Returns the VNIs that have a claim's file in a directory.
+/// Returns the VNIs for which `directory` has a file `VNI.json`.
 fn list_claims(directory: &Path) -> impl Iterator<Item = Vni> {
     let entries = fs::read_dir(directory).into_iter().flatten().map_while(Result::ok);
     entries.filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok())

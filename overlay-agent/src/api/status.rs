@@ -30,7 +30,7 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
     for (&vni, network) in local {
         let mut endpoints: Vec<Endpoint> =
             network.endpoints.iter().map(|endpoint| listed(own_name, endpoint)).collect();
-        // `hosts` begins with the members, in the same order.
+        // `list_hosts` puts `members.others()` first and keeps their order, so `zip` pairs each member with its entry.
         for (member, host) in members.others().zip(&hosts) {
             endpoints.extend(member.endpoints_in(vni).map(|endpoint| listed(&host.name, endpoint)));
         }
@@ -107,7 +107,7 @@ fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     }
 }
 
-/// Adds the round-trip times in the overlays, by tunnel address, to the hosts that are alive.
+/// Sets each live host's round-trip time to the shortest time that was measured for any of its tunnel addresses.
 pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr, Duration>) {
     for host in hosts.iter_mut().filter(|host| host.alive) {
         let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));

@@ -1,4 +1,7 @@
 //! Decides whether a container may be connected to a network on this host.
+//!
+//! The plugin asks for this decision with a `Check` request. A claim is a host's reservation of host subnets: the
+//! ranges of an overlay's subnet from which only that host assigns addresses.
 
 use std::time::Duration;
 
@@ -15,8 +18,8 @@ use crate::problem::{Problem, network_problem};
 
 /// How long the agent may delay its response to ADD. The plugin gives up after five seconds.
 pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long other hosts may relay a heartbeat. A heartbeat that arrives this much later than a request proves that its
-/// host was alive at the time of the request.
+/// The longest time that a heartbeat may travel while other hosts relay it. So a heartbeat that arrives this long after
+/// an ADD's request was sent after that request, and proves that its host was still alive.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
 
 /// The maximum number of host names in an error message.
@@ -33,12 +36,13 @@ pub enum Admission {
     Accepted(Option<HostSubnets>),
 }
 
-/// Checks that a network does not conflict with another host. That host must not have different settings, the same
-/// tunnel address, an underlay address inside the network's subnets, or one of the fixed host subnets.
+/// Checks a network for conflicts with other hosts. It fails if another host has different settings, has the same
+/// tunnel address, or has an underlay address inside the network's subnets. It also fails if another host uses an
+/// address range that this host's configuration sets explicitly.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
     compatibility::check(check, members.other_machines())?;
-    // If the network already exists here, so does the route that hides the other host. Refusing would not help, so that
-    // case is only reported as a problem.
+    // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
+    // only a new network: an existing network already has the route, so refusing would not help.
     if !members.this.networks.contains_key(&check.vni)
         && let Some(problem) = find_covered_host(check.vni, &check.definition, members)
     {
@@ -53,8 +57,8 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
     Ok(())
 }
 
-/// Refuses a static IP address that an endpoint on another host uses. The decision is pending until that host is known
-/// to be alive. Returns `None` if there is no conflict.
+/// Refuses a static IP address that an endpoint on another host uses. That host may have just failed, which would free
+/// the address, so the decision is pending until a new heartbeat arrives. Returns `None` if there is no conflict.
 pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &check.requested {
         for host in members.other_machines() {
@@ -71,8 +75,8 @@ pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Du
     None
 }
 
-/// Decides on a request after the claim was made. An ADD is pending until the host subnets are settled and have a free
-/// address.
+/// Decides on a request after this host has announced which address ranges (host subnets) it wants. An ADD is pending
+/// until this host may use the ranges, and they have a free address.
 pub(super) fn decide(
     check: &Check,
     members: &Members,

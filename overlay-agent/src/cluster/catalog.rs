@@ -1,5 +1,7 @@
 //! The catalog of the cluster's networks: for each name, the latest definition or a record of its removal. Every host
 //! stores all entries, so a definition is still known when the hosts that created the network are gone.
+//!
+//! A definition consists of an overlay's subnets and the options that must be the same on all hosts.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +27,8 @@ pub(super) struct Entry {
     network: Option<OverlayDefinition>,
 }
 
-/// How well a definition protects its containers. The safer of two definitions wins, whatever their versions.
-/// `is_internal` is compared first.
+/// How well a network's settings protect its containers. If two hosts define a network differently, the safer
+/// definition wins even if it is older. `is_internal` counts more than `is_encrypted`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Safety {
     is_internal: bool,
@@ -49,15 +51,16 @@ impl Catalog {
         self.0.insert(name.to_owned(), Entry { changed, network });
     }
 
-    /// Adds a network that this host has, unless the catalog has a definition with its name. The entry's time is not
-    /// updated, so a concurrent entry of another host wins.
+    /// Adds a network that exists on this host, unless the catalog already defines a network with that name. The entry
+    /// gets no new timestamp, so that it cannot override a definition that another host has just written.
     pub(super) fn keep(&mut self, network: &OverlayDefinition) {
         let entry = self.0.entry(network.name.clone()).or_insert(Entry { changed: 0, network: None });
         entry.network.get_or_insert_with(|| network.clone());
     }
 
-    /// Adds a network that was created while the agent was not running. It replaces the catalog's definition only if it
-    /// is safer, or if it is equal and adds the missing `options`.
+    /// Adds a network that was created while the agent was not running, and whose age is therefore unknown. It replaces
+    /// an existing definition only if it is safer (internal or encrypted), or if both agree and only `network` lists
+    /// its `options`.
     pub(super) fn add_preexisting(&mut self, network: OverlayDefinition) {
         let is_replaced = |current: &OverlayDefinition| {
             let adds_options = current.options.is_none() && network.options.is_some();

@@ -1,5 +1,7 @@
 //! Checks that all hosts define a network in the same way, and that no two hosts have the same tunnel address or the
 //! same host subnet.
+//!
+//! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +14,8 @@ use super::records::Member;
 use crate::networks::{LinkSettings, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// Returns the first difference that keeps two hosts from exchanging endpoints.
+/// Returns the first setting whose difference makes two hosts ignore each other's containers: the network's name, its
+/// port, its encryption, or subnets that do not overlap.
 fn disconnecting_difference(here: &LinkSettings, there: &LinkSettings) -> Option<Difference> {
     let difference = Difference::of_values("name", &here.name, &there.name)
         .or_else(|| Difference::of_values("port", &here.port, &there.port))
@@ -41,7 +44,7 @@ pub(super) fn find_other_settings(vni: Vni, here: &LinkSettings, there: &LinkSet
     Some(network_problem(vni, &here.name, host, &describe_difference(&difference, host), advice))
 }
 
-/// Returns the problem that a difference disconnects this host from `host`.
+/// Returns the problem to report when a differing setting disconnects this host's containers from `host`.
 fn disconnected(vni: Vni, network: &str, host: &str, difference: &Difference) -> Problem {
     let advice = "install the same network configuration on all hosts, then recreate the containers of this host";
     network_problem(vni, network, host, &describe_difference(difference, host), advice)
@@ -56,7 +59,7 @@ fn all_subnets_overlap(first: &LinkSettings, second: &LinkSettings) -> bool {
     first.subnets.iter().all(|subnet| second.subnets.iter().any(|counterpart| overlap(*subnet, *counterpart)))
 }
 
-/// Whether hosts with these definitions exchange endpoints.
+/// Whether two hosts' settings for a network agree well enough to connect their containers.
 pub(super) fn is_compatible(first: &LinkSettings, second: &LinkSettings) -> bool {
     disconnecting_difference(first, second).is_none()
 }
@@ -73,7 +76,8 @@ pub(super) fn most_frequent<'a>(definitions: impl Iterator<Item = &'a LinkSettin
     })
 }
 
-/// Checks whether this host can take part in a network with its definition, tunnel address and fixed host subnets.
+/// Checks the network in the plugin's request against the other `hosts`. Its settings must match the majority, and no
+/// other host may use its tunnel address or its explicitly configured address ranges.
 pub(super) fn check<'a>(check: &Check, hosts: impl Iterator<Item = &'a Member> + Clone) -> Result<(), Problem> {
     let Check { vni, definition, local, .. } = check;
     let members = hosts.clone().filter_map(|host| Some((host, host.networks.get(vni)?)));

@@ -1,5 +1,9 @@
 //! Decides which definition of a network wins when hosts disagree, and reports the disagreements.
 //!
+//! A definition consists of an overlay's subnets and the options that must be the same on all hosts. Each host
+//! advertises its definition as part of its claim, the record that reserves its address ranges. In addition, all hosts
+//! replicate the catalog, which has the latest definition for each network name.
+//!
 //! There is no leader: any host can create a network, also during a partition. A host that creates the network later
 //! asks its agent for the cluster's definition. The candidates are the definitions in the other hosts' claims, even if
 //! those hosts are down, and the definition in the catalog. The first rule that separates two candidates decides:
@@ -73,7 +77,8 @@ impl Cluster {
         self.members.find_network(name, self.created_elsewhere(name))
     }
 
-    /// Whether a network must be created on this host as [`Cluster::find_network`] describes it.
+    /// Whether this host must use the cluster's existing settings when it creates the network `name`. A host that has
+    /// removed the network may choose other settings, unless another host has defined a newer version since.
     pub(crate) fn is_binding(&self, name: &str) -> bool {
         let removed = self.members.removed_here.get(name).and_then(Option::as_ref);
         self.created_elsewhere(name)
@@ -89,9 +94,9 @@ impl Cluster {
         names.into_iter().filter_map(|name| self.find_network(name)).collect()
     }
 
-    /// Returns the catalog's definition of a network, unless this host has a claim in that network. In that case the
-    /// entry may be this host's own, and stale: the agent is not notified when a network's configuration file is
-    /// deleted.
+    /// Returns a network's definition from the replicated catalog, or `None` if this host advertises the network
+    /// itself. In that case the catalog may only repeat this host's own definition, which can be stale: the agent is
+    /// not notified when a network's configuration file is deleted.
     fn created_elsewhere(&self, name: &str) -> Option<&OverlayDefinition> {
         if self.claims.iter().any(|(_, claim)| claim.network.name == name) {
             return None;
@@ -100,20 +105,20 @@ impl Cluster {
     }
 }
 
-/// Where a definition was found. Among otherwise equal definitions, the later variant wins.
+/// Where a network's definition was found. It breaks ties between definitions: a variant that is declared later wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holder {
-    /// The catalog. Possibly no host has this definition any more.
+    /// The replicated catalog of networks, which keeps a definition even if no host uses it any more.
     Catalog,
-    /// The claim of a host that has no VXLAN device for the network.
+    /// A host that advertises the network, but has no VXLAN device for it.
     IdleHost,
-    /// The claim of a host that has the network's VXLAN device.
+    /// A host that advertises the network, and has its VXLAN device.
     ActiveHost,
 }
 
 impl Members {
-    /// Returns the winning definition of a network, among the other hosts' claims and the definition `stored` in the
-    /// catalog.
+    /// Chooses the definition with which this host should create a network, by the rules in the module's documentation.
+    /// The candidates are the other hosts' definitions, and the definition `stored` in the catalog.
     fn find_network(&self, name: &str, stored: Option<&OverlayDefinition>) -> Option<OverlayDefinition> {
         let mut candidates = Vec::new();
         for host in self.known.iter() {
@@ -128,7 +133,8 @@ impl Members {
         }
 
         let best = candidates.into_iter().min_by_key(|(network, holder)| {
-            // A host that has the network from a configuration file knows neither its creator nor its options.
+            // Prefer a definition that names its creator and its options. Both are missing if the host has the network
+            // from a configuration file.
             let completeness = (network.creator.is_some(), network.options.is_some());
             (Reverse((safety(network), network.version, completeness, *holder)), *network)
         });
@@ -136,7 +142,8 @@ impl Members {
             return Some(network.clone());
         }
 
-        // No host advertises a definition, so derive one from the links of any host.
+        // No host advertises a full definition. Build one from the link settings (VNI, port and subnets) of any host
+        // that has the network.
         let mut networks = self.others().flat_map(|host| &host.networks);
         let (vni, record) = networks.find(|(_, record)| record.definition.name == name)?;
         Some(OverlayDefinition::new(*vni, &record.definition))
@@ -176,7 +183,8 @@ fn compare(
         );
     }
 
-    // Skip differences that show in the links of both hosts, because `merge` reports them already.
+    // If both hosts have the network's links and their VNIs or link settings differ, the module `merge` already reports
+    // the difference. Do not report it twice.
     let is_reported = this.networks.get(&here.vni).zip(host.networks.get(&there.vni)).is_some_and(|(ours, theirs)| {
         here.vni != there.vni || find_other_settings(here.vni, &ours.definition, &theirs.definition, name).is_some()
     });

@@ -1,5 +1,9 @@
-//! Remembers the other hosts for 30 days after their last heartbeat. Gossip forgets an unreachable host quickly, but
-//! the host's claims must stay valid.
+//! Remembers the other hosts for 30 days after their last heartbeat.
+//!
+//! Gossip forgets an unreachable host quickly, but that host's claims must stay valid. A claim is a host's reservation
+//! of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses. So live hosts
+//! advertise the records of unreachable ("absent") hosts on their behalf. A host that has left or was removed keeps a
+//! tombstone (a "removal"), which overrides its older records.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,17 +14,18 @@ use crate::clock::unix_time;
 use crate::host::HostId;
 use crate::upgrade;
 
-/// After how many seconds without a heartbeat a host is advertised as absent. chitchat itself lists it for a while.
+/// After this many seconds without a heartbeat, a live host advertises the unreachable host's record on its behalf.
+/// Until then, the gossip library still distributes the host's own record.
 const ABSENT_AFTER: u64 = 5;
 /// How long a host that is down stays in the status, in seconds.
 pub(super) const LISTED: u64 = 24 * 3600;
 
-/// How many seconds into the future a removal is dated. The removal must be newer than the host's last heartbeat as
-/// recorded by every other host, and their clocks may differ.
+/// How many seconds into the future a removed host's tombstone is dated. The newest record of a host wins, so the
+/// tombstone must be newer than the last heartbeat that any host has recorded, even if their clocks differ.
 const REMOVAL_LEAD: u64 = 60;
 
-/// How many of the latest removals are always advertised. Older removals are advertised only on demand, see
-/// [`KnownHosts::removals`].
+/// How many of the newest tombstones of removed hosts are always advertised. An older tombstone is advertised only
+/// while some host contradicts it, see [`KnownHosts::removals`].
 const ADVERTISED_REMOVALS: usize = 64;
 
 /// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
@@ -62,7 +67,7 @@ impl KnownHosts {
         hosts
     }
 
-    /// Forgets the hosts whose claims have expired.
+    /// Forgets the hosts that have sent no heartbeat for 30 days, which frees their host subnets.
     pub(super) fn expire(&mut self) {
         let now = unix_time();
         self.0.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME);
@@ -92,7 +97,8 @@ impl KnownHosts {
         if record.has_left { self.remove(host) } else { self.insert(host) }
     }
 
-    /// Remembers a host that another host advertises as absent, unless a later heartbeat of the absent host is known.
+    /// Stores the record of an unreachable host, which a third host has advertised. Does nothing if this host already
+    /// has a record that is at least as new.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
         if self.0.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat) {
             return;
@@ -123,8 +129,8 @@ impl KnownHosts {
         })
     }
 
-    /// Returns the removals to advertise: the latest removals, and the removal of any host that is among the `alive`
-    /// hosts or that one of them still advertises as absent.
+    /// Returns the tombstones of removed hosts that must be advertised. These are the newest tombstones, and any
+    /// tombstone that is contradicted: the removed host is in `alive`, or a live host still lists it as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
         let advertised: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
@@ -150,8 +156,10 @@ impl KnownHosts {
 }
 
 impl KnownHost {
-    /// Whether this entry records the removal of `member`, and stays valid although the member is alive again. A
-    /// removed host is only accepted back after it has learned of its removal and redated its claims.
+    /// Whether this entry is a tombstone that still excludes `member`, although `member` sends heartbeats again.
+    ///
+    /// Other hosts may have taken the removed host's subnets, and the older reservation of a subnet wins. So the host
+    /// is accepted back only after it has dated its reservations later than its removal.
     pub(super) fn overrides(&self, member: &Member) -> bool {
         let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
@@ -160,8 +168,9 @@ impl KnownHost {
             && times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether a host with this address and name replaces this entry, after an upgrade or a new installation. A removal
-    /// is not replaced: a host that was down may still remember the removed host at an earlier address.
+    /// Whether a host with this address and name is the same machine after an upgrade or a reinstallation, and so
+    /// replaces this entry. A removed host's tombstone is kept: it must still override the outdated records that other
+    /// hosts may bring back after being down.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }

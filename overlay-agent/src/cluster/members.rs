@@ -1,4 +1,8 @@
 //! The hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
+//!
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts. An absent host is a
+//! member that sends no heartbeats. The catalog is the replicated list of the cluster's networks. A claim is a host's
+//! reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -117,8 +121,8 @@ impl Members {
         self.gossip.push(&written, self.others().map(|host| host.address));
     }
 
-    /// Raises this process's epoch above the epoch of the previous agent process on this host. Returns whether the
-    /// epoch has changed.
+    /// Makes this process's epoch (its restart counter) higher than the previous agent process's epoch, so that other
+    /// hosts prefer this process's state. Returns whether the epoch has changed.
     pub(super) fn raise_epoch(&mut self) -> bool {
         let previous = self.replicas.get(self.this.address).map_or(0, |host| host.record.epoch);
         let is_behind = previous >= self.this.record.epoch;
@@ -135,9 +139,10 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Remembers the live hosts, and the absent hosts that they advertise. The live host with the lowest id advertises
-    /// the absent hosts, because gossip forgets them. Returns whether the absent hosts that this host must advertise
-    /// have changed.
+    /// Updates the long-term list of hosts from the live hosts, and from the unreachable hosts that they advertise.
+    ///
+    /// Gossip soon forgets an unreachable host, so the live host with the lowest id advertises such hosts on their
+    /// behalf. Returns whether the list that this host must advertise has changed.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
@@ -157,8 +162,8 @@ impl Members {
         }
         known.remove_previous_addresses(*id, &alive);
 
-        // Greet the hosts that have sent no datagram here yet, so that they prove their key. In a large cluster, two
-        // hosts may know each other only through relayed gossip for minutes.
+        // Send a handshake to each host from which no datagram has arrived directly. Its reply proves that it has a
+        // valid cluster key. In a large cluster, two hosts may otherwise not talk directly for minutes.
         for host in alive.iter().filter(|host| !port.statistics().authenticated.contains(&host.address)) {
             port.greet(host.address);
         }
@@ -168,8 +173,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // Advertise only the removals that no live host advertises yet, so that the host with the lowest id learns
-            // of them.
+            // The host with the lowest id advertises the removed hosts, but must first learn of each removal. So this
+            // host advertises a removal only until another live host does.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -181,7 +186,7 @@ impl Members {
         has_changed
     }
 
-    /// Notes the seeds that are hosts of the cluster.
+    /// Records which of the configured seed addresses are known to belong to cluster members.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
             if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
@@ -197,8 +202,9 @@ impl Members {
         &self.proven_seeds
     }
 
-    /// Merges the catalogs of the live hosts. Each entry is advertised by the host with the lowest id that has it.
-    /// Returns whether the entries that this host must advertise have changed.
+    /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. To avoid duplicates, this host
+    /// advertises only the entries that no live host with a lower id advertises. Returns whether those entries have
+    /// changed.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
         // A network that this host still has stays in the catalog, even if another host has removed it.
@@ -241,7 +247,8 @@ impl Members {
             return;
         }
 
-        // The address of a host that is long gone may belong to an unrelated machine by now.
+        // Contact a host that has been down for more than a day only if no other host is reachable: its address may
+        // belong to an unrelated machine by now.
         let is_wanted = |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < LISTED;
         let absent = self.known.iter().filter(|host| is_wanted(host) && !self.replicas.is_alive(host.address));
         let mut absent: Vec<SocketAddr> = absent.map(|host| host.address).collect();
@@ -249,7 +256,7 @@ impl Members {
         absent.into_iter().take(if is_alone { MAX_CONTACTS } else { 1 }).for_each(|host| self.gossip.gossip(host));
     }
 
-    /// Returns the data that decides which of this host's claims win.
+    /// Returns the inputs for deciding who gets a host subnet if this host and another host both want it.
     pub(super) fn competition(&self) -> Competition<'_> {
         Competition { own_id: self.id, own_address: self.this.address, rivals: &self.known, unix_time: unix_time() }
     }
@@ -264,7 +271,8 @@ impl Members {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
-    /// Like [`Members::others`], but without the stale entry that this host has just left at its previous address.
+    /// Like [`Members::others`], but without this host's own stale entry, which remains briefly after an address
+    /// change.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
@@ -312,9 +320,11 @@ impl Members {
         self.known.to_saved()
     }
 
-    /// Returns the agent's address as the tunnel address of a network whose configuration sets none. Returns `None` if
-    /// other hosts use, or will use, the source address of their default route, because all hosts must use the same
-    /// underlay.
+    /// Returns the tunnel address for a network whose configuration sets none: normally the agent's own address.
+    ///
+    /// Returns `None` if another host's tunnel address differs from its agent's address, or may differ because that
+    /// host runs a version before 0.2.0. The plugin then takes the default route's source address, as such hosts do, so
+    /// that all tunnels use the same underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let differs = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;

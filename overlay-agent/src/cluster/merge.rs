@@ -54,8 +54,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// Selects the other hosts with which this host exchanges endpoints: the hosts with the definition that most hosts
-/// have. Selects no host if this host has another definition.
+/// Selects the other hosts whose containers this host connects to: the hosts whose network settings agree with the
+/// majority. Selects no host if this host's own settings disagree with the majority.
 fn select_members<'a>(
     vni: Vni,
     local: &NetworkRecord,
@@ -104,7 +104,7 @@ impl Advertised<'_> {
     }
 }
 
-/// Finds the endpoint that owns each MAC and IP address.
+/// Maps each MAC and IP address to its owner: the newest of the endpoints that advertise the address.
 #[derive(Default)]
 struct Owners<'a> {
     endpoints: Vec<Advertised<'a>>,
@@ -163,7 +163,8 @@ fn place<'a>(host: &'a Member, this: &Member) -> &'a str {
     if host.address == this.address { "this host" } else { &host.record.name }
 }
 
-/// Gives the endpoints of this host their [`EndpointRecord::sequence`].
+/// Assigns a sequence number ([`EndpointRecord::sequence`]) to each local endpoint. If two endpoints have the same
+/// address, the endpoint with the higher number gets the packets.
 ///
 /// A new endpoint gets a higher number than all `remote` endpoints with one of its addresses. An endpoint that is in
 /// `previous` keeps its number, even across a restart of the agent.

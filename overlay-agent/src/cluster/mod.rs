@@ -2,6 +2,10 @@
 //!
 //! One gossip instance contains the hosts and their networks. Each network has an instance of its own for the
 //! endpoints, so a host receives only the endpoints of its own networks.
+//!
+//! A gossip instance is one replicated key-value store of the library chitchat. A seed is a host in the configuration
+//! that the agent contacts first, to learn the other hosts. A claim is a host's reservation of host subnets: the ranges
+//! of an overlay's subnet from which only that host assigns addresses.
 
 mod admission;
 mod catalog;
@@ -65,15 +69,16 @@ pub struct PersistentState {
     pub proven_seeds: BTreeSet<SocketAddr>,
 }
 
-/// This host's membership in the cluster. [`Cluster::changed`] does all the work, so it must be awaited.
+/// This host's membership in the cluster. The caller must keep awaiting [`Cluster::changed`], because the gossip state
+/// is only read and written inside that future.
 pub struct Cluster {
     members: Members,
     subscriptions: Subscriptions,
     claims: Claims,
     view: View,
     schedule: Schedule,
-    /// The time of the latest removal of this host that other hosts have advertised, so that each removal is handled
-    /// once.
+    /// The timestamp of the last handled notice that this host was removed from the cluster. Other hosts keep
+    /// advertising the notice, and it must be handled only once.
     own_removal: Option<u64>,
 }
 
@@ -128,7 +133,8 @@ impl Cluster {
 
     /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // If this call is cancelled, `checked` stays `None`, and the next call reads all hosts at once.
+        // Take the time of the last full read, and put it back only at the end. If this future is cancelled midway, the
+        // field stays `None`, which makes the next call read all hosts immediately.
         let checked = self.schedule.checked.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
         // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
         let reads_all = self.subscriptions.is_joining()
@@ -284,7 +290,8 @@ impl Cluster {
         self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
     }
 
-    /// Begins to claim the host subnets of a network, so that its first container need not wait for them.
+    /// Starts to reserve this host's address ranges (host subnets) in a network. A reservation takes a second, which
+    /// the first container's ADD would otherwise have to wait.
     pub fn claim_in_advance(&mut self, check: &Check) {
         let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
@@ -311,7 +318,7 @@ impl Cluster {
         is_needed
     }
 
-    /// Releases this host's claim in a network that was removed here.
+    /// Releases the address ranges that this host has reserved in a network, after the network was removed here.
     pub fn release(&mut self, vni: Vni) {
         if self.claims.release(vni) {
             self.schedule.request_write();
@@ -375,11 +382,12 @@ impl Cluster {
         self.members.tunnel_hosts(|vni| self.subscriptions.networks.contains_key(&vni))
     }
 
-    /// Whether this host is behind NAT, so that the main loop must restart with the host's WireGuard address. Until
-    /// then, the host advertises nothing.
+    /// Whether the main loop must restart and advertise the host's WireGuard address, because this host has found out
+    /// that it is behind NAT. Until that restart, the host advertises nothing.
     ///
-    /// Without an encrypted network, the host keeps its address, for two reasons. WireGuard's port may be closed. And
-    /// hosts in a cloud reach each other directly, even if they reach the public addresses of their seeds through NAT.
+    /// Only a host with an encrypted network switches its address. On other hosts, a firewall may block WireGuard's
+    /// port. The switch may also be needless: cloud hosts see NAT when they contact a public address, but still reach
+    /// each other directly at their private addresses.
     pub fn needs_tunnel_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
@@ -395,15 +403,15 @@ impl Cluster {
         }
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        // A host that has left its last network lists no tunnel address. Add its agent's address, which usually was the
-        // tunnel address.
+        // A host that has left its last network advertises no tunnel address, but its stale kernel entries must still
+        // be deleted. So also return each agent's address, which usually was the tunnel address.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()
     }
 
-    /// Whether the containers of all hosts are known, or the time for the hosts to answer after the agent's start has
-    /// run out.
+    /// Whether the agent has finished waiting for other hosts after its start: either all hosts' containers are known,
+    /// or the wait has timed out.
     pub(crate) fn knows_all_hosts(&self) -> bool {
         let has_joined = self.members.replicas.has_all_states && !self.subscriptions.is_joining();
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())

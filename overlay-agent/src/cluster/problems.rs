@@ -1,4 +1,7 @@
-//! What `cnm overlay` and the log report about the hosts of the cluster.
+//! Finds the problems with other hosts that `cnm overlay` and the log report: wrong keys, NAT, unreachable seeds and
+//! conflicting subnets.
+//!
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -47,7 +50,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         problems.push(host_problem(&members.this.record.name, msg, advice));
     }
 
-    // A missing seed is only a warning once this host has found its cluster. Before, containers may be unreachable.
+    // Seeds are only needed to find the cluster. So an unreachable seed is a warning if this host has found the
+    // cluster, and otherwise an error, because remote containers may then be unreachable.
     let severity = if has_cluster { Severity::Warning } else { Severity::Error };
     problems.extend(seed_problems(members, seeds).into_iter().map(|problem| Problem { severity, ..problem }));
     problems
@@ -66,7 +70,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     for host in members.others() {
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
-        // Hosts with WireGuard are known by their address in the tunnels instead, and are reached through them.
+        // NAT is harmless if the host advertises its WireGuard address, if its datagrams also arrive directly, or if it
+        // is only a seed without networks.
         if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
             continue;
         }
@@ -90,7 +95,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        // Always report a seed that was never in the cluster: a firewall may be splitting the cluster in two.
+        // A former member may be down without harm while other hosts are reachable. But always report a seed that was
+        // never seen in the cluster: a firewall may be splitting the cluster in two.
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);
@@ -108,8 +114,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
     problems
 }
 
-/// Returns a problem for each local network whose subnet contains a host's underlay address, or belongs to a network
-/// with another name on another host.
+/// Reports two mistakes in local networks: a subnet contains another host's underlay address, or another host uses the
+/// same subnet under a different network name.
 pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (&vni, NetworkRecord { definition, .. }) in &members.this.networks {
@@ -118,8 +124,8 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
             continue;
         }
 
-        // Look for the same network under another name. If two networks share a subnet on purpose, this host has both,
-        // or the network has further hosts (see above).
+        // No other host has this network, so check whether one has the same subnet under another name by mistake. Skip
+        // networks that also exist on this host: then the two networks share the subnet on purpose.
         let mut theirs = members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
         let twin = theirs.find(|(_, (other_vni, other))| {
             !members.this.networks.contains_key(other_vni)

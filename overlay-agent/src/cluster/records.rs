@@ -1,4 +1,20 @@
-//! The records that hosts send each other: JSON values in chitchat.
+//! The records that hosts send each other by gossip, and their encoding as key-value pairs with JSON values.
+//!
+//! An agent runs several gossip instances. Each instance is a separate key-value store that the library chitchat
+//! replicates, and in which every host writes its own pairs. All hosts take part in the membership instance:
+//!
+//! | key | value |
+//! |---|---|
+//! | `host` | `HostRecord`: the host's name, id, version and WireGuard settings |
+//! | `VNI` | `NetworkRecord`: a network whose links exist on the host |
+//! | `claim VNI` | `Claim`: the host subnets that the host has reserved in a network |
+//! | `network NAME` | an entry of the `Catalog`, the cluster's list of networks |
+//! | `absent ADDRESS ID` | `KnownHost`: an unreachable or removed host, advertised on its behalf |
+//!
+//! Each network has a further instance, in which only that network's hosts take part. It maps MAC addresses to
+//! `EndpointRecord`s. A `Member` combines one host's records from all instances.
+//!
+//! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -16,16 +32,16 @@ use crate::host::HostId;
 use crate::networks::{Endpoint, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
 
-/// How long a host subnet belongs to a host that is unreachable, or has not used the network, in seconds.
+/// How long a host subnet stays reserved after its host became unreachable or last used the network, in seconds.
 pub(super) const CLAIM_LIFETIME: u64 = 30 * 24 * 3600;
 
-/// The key of a [`HostRecord`].
+/// The gossip key under which each host writes its [`HostRecord`].
 pub(super) const HOST: &str = "host";
-/// The prefix of the gossip key of a [`Claim`]. The VNI follows.
+/// The prefix of the gossip key `claim VNI`, whose value is a [`Claim`].
 const CLAIM: &str = "claim ";
-/// The prefix of the gossip key of a [`Catalog`] entry. The network's name follows.
+/// The prefix of the gossip key `network NAME`, whose value is a [`Catalog`] entry.
 const NETWORK: &str = "network ";
-/// The prefix of the gossip key of an absent host. Its address and its id follow.
+/// The prefix of the gossip key `absent ADDRESS ID`, whose value describes an unreachable or removed host.
 const ABSENT: &str = "absent ";
 
 /// The record that each host advertises about itself.
@@ -33,8 +49,8 @@ const ABSENT: &str = "absent ";
 pub(crate) struct HostRecord {
     /// The host's name.
     pub(crate) name: String,
-    /// The number of the agent's process. Each new process takes a higher number than the previous processes on its
-    /// host, so the newest process is known without a clock.
+    /// A restart counter. Each new agent process takes a higher number than the previous processes on its host, so
+    /// other hosts can tell which record is the newest without comparing clocks.
     pub(super) epoch: u64,
     /// The host's id, which stays the same when its address changes.
     // COMPAT(0.1.0-beta): that version omits this field and the following fields.
@@ -51,12 +67,13 @@ pub(crate) struct HostRecord {
     pub(super) has_left: bool,
 }
 
-/// A host's claim on host subnets in one network.
+/// A host's reservation of host subnets in one network: the ranges from which only this host assigns addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     /// The network's definition, so that other hosts can create the same network later.
     pub(super) network: OverlayDefinition,
-    /// The host subnets, and since when the host uses each (Unix time). `None`: not yet, because the claim is new.
+    /// The reserved host subnets, each with the Unix time since which the host has used it. The time is `None` while
+    /// the host still waits to see whether another host wants the same subnet.
     #[serde(rename = "parts")]
     pub(super) subnets: BTreeMap<IpNet, Option<u64>>,
 }
@@ -71,7 +88,8 @@ impl Claim {
     }
 }
 
-/// What is remembered about another host, and advertised while it is absent.
+/// The long-term record of another host. While that host is unreachable, a live host advertises this record on its
+/// behalf, so that its host subnets stay reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownHost {
     pub(super) id: Option<HostId>,
@@ -86,11 +104,12 @@ pub struct KnownHost {
     /// The host's tunnel address in each network.
     #[serde(rename = "tunnels")]
     pub(crate) vteps: BTreeMap<Vni, IpAddr>,
-    /// See [`Member::idle_networks`].
+    /// The networks in which the host is known to have no container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) idle: BTreeSet<Vni>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// Whether the host has left the cluster, or was removed. The entry has no claims then, and replaces older entries.
+    /// Whether the host has left the cluster, or was removed. The record is then a tombstone: it reserves no host
+    /// subnets, and overrides older records of the host.
     #[serde(default, rename = "removed", skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_removed: bool,
 }
@@ -112,9 +131,11 @@ pub(crate) struct NetworkRecord {
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network. They show which host subnet it uses.
     pub(crate) gateways: BTreeSet<IpAddr>,
-    /// Generation of the host's node in the network's gossip instance.
+    /// The random id under which the host currently gossips this network's endpoints. Receivers use it to ignore
+    /// endpoints from the host's earlier agent processes.
     pub(super) generation: u64,
-    /// The IPv4 ingress addresses that the host gives to containers of other hosts, if it publishes their ports.
+    /// The range of virtual IPv4 addresses (ingress addresses) to which the host DNATs connections for remote
+    /// containers. `None` if the host does not take part in the network's routing mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -137,7 +158,7 @@ pub(super) type Endpoints = BTreeMap<Mac, EndpointRecord>;
 /// Endpoints that have changed, with their previous records. `None`: the endpoint is new.
 pub(super) type ChangedEndpoints = BTreeMap<Mac, Option<EndpointRecord>>;
 
-/// Compares two states of the endpoints of a host in a network.
+/// Returns the endpoints that were added, changed or removed between `old` and `new`, each with its old record.
 pub(super) fn changed_endpoints(old: &Endpoints, new: &Endpoints) -> ChangedEndpoints {
     let changed = old.iter().filter(|(mac, record)| new.get(mac) != Some(record));
     let added = new.keys().filter(|mac| !old.contains_key(mac));
@@ -154,8 +175,8 @@ pub(crate) struct Member {
     /// The host's endpoints, only in the networks that the local host has, too.
     pub(super) endpoints: BTreeMap<Vni, Endpoints>,
     pub(super) claims: BTreeMap<Vni, Claim>,
-    /// The unreachable hosts that this member advertises, so that new members learn of their claims. Usually only the
-    /// member with the lowest id advertises any.
+    /// The unreachable or removed hosts that this member advertises on their behalf, so that new members learn which
+    /// host subnets are reserved. Usually only the member with the lowest id advertises any.
     pub(super) absent: Vec<KnownHost>,
     pub(super) catalog: Catalog,
 }
@@ -169,7 +190,8 @@ impl Member {
         Self { address, record, networks, endpoints, claims, absent: Vec::new(), catalog: Catalog::default() }
     }
 
-    /// Returns the entries of the host in the gossip instance of the hosts.
+    /// Encodes this member's records as key-value pairs for the membership gossip. Endpoints are not included, because
+    /// each network gossips them separately.
     pub(super) fn encode(&self) -> BTreeMap<String, String> {
         let absent = self.absent.iter().map(|host| (format!("{} {}", host.address, host.id.unwrap_or_default()), host));
         let records = encode("", [(HOST, &self.record)]).chain(encode("", &self.networks));
@@ -216,8 +238,9 @@ impl Member {
         self.networks.contains_key(&network.vni)
     }
 
-    /// Whether the host certainly still has a network: its links exist, or `cnm` has created it. The agent is not
-    /// notified when Docker, podman or an administrator deletes a network.
+    /// Whether a network certainly still exists on the host. That is true if its links exist. It is also true if `cnm`
+    /// created the network, because `cnm network rm` would have notified the agent. Docker, podman and an administrator
+    /// delete networks without notifying the agent.
     pub(super) fn has(&self, network: &OverlayDefinition) -> bool {
         self.uses(network) || matches!(network.creator, Some(Creator::Cnm(_)))
     }

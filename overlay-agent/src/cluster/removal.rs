@@ -1,7 +1,9 @@
-//! Takes a host out of the cluster, so that its host subnets are free at once.
+//! Takes a host out of the cluster, so that the address ranges that it has reserved (its host subnets) are free at
+//! once.
 //!
-//! A removed host keeps its entry among the known hosts, but without claims, and dated after its last heartbeat. So the
-//! entry replaces what other agents remember about the host, even agents of versions that know nothing of removals.
+//! The removed host's record becomes a tombstone: it reserves nothing, and is dated after the host's last heartbeat.
+//! Every agent keeps the newest record of a host, so the tombstone replaces the old record everywhere. This even works
+//! with agent versions that do not know about removals.
 
 use std::collections::BTreeSet;
 
@@ -64,15 +66,16 @@ impl Cluster {
         self.members.own_subnets()
     }
 
-    /// If this host was removed from the cluster while it was down, redates its claims, so that they lose against hosts
-    /// that have taken its subnets meanwhile.
+    /// Handles the news that this host was removed from the cluster while it was down. Other hosts may have taken its
+    /// host subnets since, and the older reservation wins. So this host gives its reservations a new date, to let those
+    /// hosts keep the subnets.
     pub(super) fn accept_own_removal(&mut self) {
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Other hosts may have claimed the subnets at any time between the removal and now, so use the later of the
-        // two.
+        // The new date must be later than any reservation that another host has made since the removal. The removal's
+        // own timestamp can lie in the future, so use the later of that timestamp and the current time.
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {

@@ -1,4 +1,8 @@
-//! The networks whose endpoints this host receives and advertises. Each has a gossip instance of its own.
+//! The networks whose endpoints this host receives and advertises.
+//!
+//! Each network has its own gossip instance (a replicated key-value store), so only its hosts receive its endpoints. A
+//! host first "visits" a network: it only receives endpoints, so that its first ADD knows the used addresses. It has
+//! "joined" once the other hosts' endpoints have arrived, and may then advertise its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -20,16 +24,17 @@ use super::subnets::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
-/// How long this host waits for the state of the other hosts before it advertises its own.
+/// How long this host waits for the other hosts' gossip state before it advertises its own endpoints.
 ///
-/// This host needs that state to number its endpoints ([`number_endpoints`]): which of them are on other hosts, too,
-/// and which numbers they had before the agent was restarted.
+/// [`number_endpoints`] needs that state to choose sequence numbers. A container that has moved here needs a higher
+/// number than on its old host, and other containers must keep their numbers from before the agent's restart.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
 const VISIT_TIME: Duration = Duration::from_secs(10);
-/// How long an admitted container may take to appear in the kernel. After that, its ADD counts as failed.
+/// How long a container may take to appear in the kernel after the agent has accepted its ADD. After that time, the ADD
+/// counts as failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
 const MAX_ASKED_HOSTS: usize = 3;
@@ -62,7 +67,7 @@ pub(super) struct Subscription {
     pub(super) has_joined: bool,
     /// When the endpoints of all hosts in the network were last known.
     complete: Instant,
-    /// The admission time of each container that is not in `local` yet, the earliest first.
+    /// When the agent accepted each ADD whose container is not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,
 }
 
@@ -76,7 +81,7 @@ impl Subscriptions {
         self.networks.iter().filter(|(_, network)| !network.is_visitor)
     }
 
-    /// Whether the endpoints of any network have not arrived yet.
+    /// Whether this host is still waiting for the other hosts' endpoints in any network.
     pub(super) fn is_joining(&self) -> bool {
         self.networks.values().any(|network| !network.has_joined)
     }
@@ -229,11 +234,12 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Requests the endpoints from some of the `missing` hosts. Joins the network when no host is missing, or after
-    /// [`JOIN_TIMEOUT`].
+    /// Requests the endpoints from some of the `missing` hosts. Sets `has_joined`, which lets this host advertise its
+    /// own endpoints, when no host is missing or after [`JOIN_TIMEOUT`].
     ///
-    /// `missing` is also empty while this agent does not know the other hosts yet. A network with containers then waits
-    /// before it joins. A visitor joins at once, so that its ADD is not delayed.
+    /// Just after the agent's start, `missing` may be empty only because no host is known yet. A network with local
+    /// containers then keeps waiting. A network that is about to get its first container does not wait, because that
+    /// would delay the ADD.
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {

@@ -1,4 +1,5 @@
-//! What the hosts know about each other for their WireGuard tunnels, and about NAT between them.
+//! Collects the other hosts' WireGuard settings, and detects NAT between the hosts. A seed is a host in the
+//! configuration that the agent contacts first, to learn the other hosts.
 //!
 //! A host behind NAT cannot be reached at its own address, and another host may have the same private address. So the
 //! other hosts know it by its WireGuard address, as soon as it has an encrypted network and has learned that it is
@@ -20,7 +21,7 @@ impl Members {
         can_switch && !self.port.statistics().public_addresses.is_empty()
     }
 
-    /// Whether this host is a seed.
+    /// Whether this host's own address is listed in the setting `seeds`.
     pub(crate) fn is_seed(&self) -> bool {
         self.seed_addresses().into_iter().any(|seed| self.is_own_address(seed))
     }
@@ -54,7 +55,7 @@ impl Members {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
         for host in self.others().filter(|host| host.record.id != Some(self.id)) {
             let (Some(id), Some(tunnel)) = (host.record.id, host.record.tunnel.clone()) else { continue };
-            // After a change of its address, a host is listed twice for a moment.
+            // After an address change, a host is briefly listed under both addresses. Prefer the entry that is alive.
             if hosts.contains_key(&id) && !self.is_alive(host) {
                 continue;
             }

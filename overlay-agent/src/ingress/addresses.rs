@@ -1,6 +1,10 @@
-//! Gives each container of another host an ingress address of this host.
+//! Assigns an ingress address to each remote container with published ports.
 //!
-//! The assignments are stored only in the kernel's routes, so open connections survive a restart of the agent.
+//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
+//! connections to that address, so that the replies return through the same host without SNAT.
+//!
+//! Each assignment is stored as a kernel route from the ingress address to the container. A restarted agent reads these
+//! routes and keeps the assignments, so open connections survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,7 +23,8 @@ pub(super) fn assign(
     targets: &BTreeSet<ContainerAddress>,
     subnets: &IngressNetworks,
 ) -> BTreeMap<ContainerAddress, IpAddr> {
-    // The ranges of a host's networks may overlap, so an address must be unique across all networks.
+    // Different networks can give this host overlapping ranges, but their routes share one routing table. So track the
+    // used addresses across all networks.
     let mut used: BTreeSet<IpAddr> = existing.values().copied().collect();
     let mut next: BTreeMap<(Vni, Family), u32> = BTreeMap::new();
     let mut assigned = BTreeMap::new();

@@ -4,6 +4,9 @@
 //! other hosts learn them with the containers. [`RoutingMesh::write`] makes this host send connections to the
 //! containers of all hosts: it writes load-balancing rules, and an ingress address with a route for each container on
 //! another host.
+//!
+//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
+//! connections to that address, so that the replies return through the same host without SNAT.
 
 mod addresses;
 mod drained;
@@ -48,14 +51,14 @@ pub(crate) trait RoutingMesh {
     /// Cancel safe.
     async fn changed(&mut self) -> io::Result<()>;
 
-    /// Returns the current port conflicts and blocked probes.
+    /// Returns the current problems: port conflicts, and health checks that the host's firewall blocks.
     fn problems(&self) -> Vec<Problem>;
 
     /// Probes the ports of this host's containers. Returns whether any port has opened or closed.
     fn probe(&mut self) -> bool;
 
-    /// Marks the container that the host's links `names` lead to as drained. Returns the networks in which it has
-    /// ingress ports.
+    /// Stops new ingress connections to the container whose host-side veths are `names`. Returns the networks in which
+    /// the container has ingress ports.
     fn drain(
         &mut self,
         names: &[String],
@@ -96,8 +99,8 @@ pub(crate) struct Ingress {
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
-    /// The nftables generation before `held` was read, and before `written` was compared. As long as the generation is
-    /// the same, thousands of ports need not be listed again.
+    /// The nftables generation ids at which `held` and `written` were last synchronised with the kernel. Every nftables
+    /// transaction changes the id, so an unchanged id saves listing thousands of ports again.
     held_generation: Option<u32>,
     written_generation: Option<u32>,
     probes: Probes,
@@ -105,7 +108,7 @@ pub(crate) struct Ingress {
     outages: Outages,
     /// The ports as they were last written. Empty if they are unknown.
     written: IngressPorts,
-    /// Whether the kernel is known to have no ingress ports and no ingress hosts, so that nothing needs deleting.
+    /// Whether all of the routing mesh's nftables entries are known to be deleted, so that the clean-up can be skipped.
     is_cleared: bool,
     problems: Vec<Problem>,
 }
@@ -223,7 +226,8 @@ impl RoutingMesh for Ingress {
 
         self.write_rules(&networks, &addresses)?;
 
-        // After a start, routes to unknown containers stay: their hosts may not have answered yet.
+        // Shortly after the agent's start, keep the routes to unknown containers: their hosts' gossip may not have
+        // arrived yet.
         let is_starting = self.started.elapsed() < STALE_TIME;
         let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
             Some(address) => *address != route.dst.addr(),
@@ -238,7 +242,8 @@ impl RoutingMesh for Ingress {
 }
 
 impl Ingress {
-    /// Opens the kernel of the current network namespace. `drained_path` is the file for [`RoutingMesh::drain`].
+    /// Opens the netlink sockets in the current network namespace. `drained_path` is the file in which
+    /// [`RoutingMesh::drain`] saves the drained containers.
     pub(crate) fn open(drained_path: PathBuf) -> Result<Self, KernelError> {
         Ok(Self {
             linux: Linux::open(None)?,
@@ -257,7 +262,7 @@ impl Ingress {
         })
     }
 
-    /// Marks the closed ports and the drained containers.
+    /// Sets `closed` on each port that refuses connections, and `drained` on each container for which `cnm drain` ran.
     fn add_readiness(&mut self, networks: &mut LocalNetworks, kernel: &OverlayTables) -> Result<(), KernelError> {
         let drained = self.drained.addresses(&mut self.linux)?;
         for (vni, network) in networks {
@@ -370,7 +375,8 @@ impl Ingress {
     }
 }
 
-/// Whether changed endpoints of other hosts can change what [`RoutingMesh::write`] writes.
+/// Whether `changes` require rewriting the routing mesh: they concern a gateway or a container with published ports, in
+/// a network with `ingress`.
 pub(crate) fn is_affected_by(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));

@@ -9,7 +9,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::notifications::{Notifications, subscribe};
 
-/// From this many bytes of notifications on, `portmap` is probably changing a port range, in many transactions.
+/// If a batch of notifications has at least this many bytes, `portmap` is probably changing a port range, and more
+/// transactions will follow.
 const RANGE_BYTES: usize = 8192;
 /// The change of a port range counts as finished after a pause of `RANGE_PAUSE`, or at the latest after
 /// `RANGE_TIMEOUT`.

@@ -1,7 +1,8 @@
 //! Remembers the containers of unreachable hosts, so that their connections survive a short outage.
 //!
-//! The cluster forgets such a host after two seconds, and new connections avoid it. Open connections need their ingress
-//! address and their entry in connection tracking when the host returns.
+//! The cluster forgets an unreachable host after two seconds, so that new connections avoid it. But an open connection
+//! can only resume if this host still has its conntrack entry, and the route for its DNAT target (the container's
+//! ingress address). Both are kept for the containers that this module remembers.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -43,8 +44,8 @@ impl Outages {
 
         let mut unreachable = RemoteNetwork::default();
         for ((_, vtep), (host, _)) in self.0.iter().filter(|((network, _), _)| *network == vni) {
-            // Check the endpoints rather than `remote.vteps`, because a returning host's record arrives before its
-            // endpoints.
+            // A host counts as back only when its endpoints have arrived. It appears in `remote.vteps` earlier, and
+            // dropping the saved endpoints at that point would break its connections.
             if !remote.endpoints.values().any(|located| located.vtep == *vtep) {
                 unreachable.endpoints.extend(host.endpoints.clone());
                 unreachable.ingress.extend(&host.ingress);

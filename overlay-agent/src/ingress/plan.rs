@@ -1,4 +1,8 @@
 //! Decides, from what all hosts advertise, which containers get the connections to each ingress port of this host.
+//!
+//! An ingress port is a port that every host of the overlay publishes. An ingress address is a virtual IP address that
+//! a host assigns to a remote container. The host DNATs load-balanced connections to that address, so that the replies
+//! return through the same host without SNAT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +16,8 @@ use super::probes::Gateway;
 use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// How many ports of a container are probed, in each family. A thousand probes cost 33 ms of CPU time.
+/// The maximum number of ports that get health checks, per container and address family. The limit bounds the cost of
+/// large port ranges: a thousand checks take 33 ms of CPU time.
 const MAX_PROBED_PORTS: usize = 16;
 
 /// A network of this host whose ports are published on every host.
@@ -64,7 +69,8 @@ impl IngressNetwork<'_> {
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
 
-    /// Returns the other hosts, with the ingress addresses of each.
+    /// Returns each other host's gateway MAC address and its range of DNAT targets (ingress addresses). The bridge
+    /// needs both to send a container's reply back to the host that received the connection.
     fn hosts(&self) -> impl Iterator<Item = IngressHost> {
         let group = network_group(self.name());
         let gateways = [self.remote, &self.unreachable].into_iter().flat_map(|network| {
@@ -76,8 +82,8 @@ impl IngressNetwork<'_> {
         })
     }
 
-    /// Returns the TCP ports of local containers that are load-balanced between several containers. Only these ports
-    /// are worth probing, because their connections can go elsewhere.
+    /// Returns the local containers' TCP ports that need health checks: the ports that several containers serve. With
+    /// only one container, a failed check could not redirect connections anywhere.
     fn shared_ports(&self) -> BTreeSet<SocketAddr> {
         let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
         let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
@@ -120,8 +126,8 @@ impl Readiness {
     }
 }
 
-/// Selects the containers with the best [`Readiness`] as the targets of a port. If all containers are closed, they
-/// remain targets, so that clients are refused at once.
+/// Selects the containers with the best [`Readiness`] as the targets of a port. If no container listens on the port,
+/// they all remain targets, so that clients get "connection refused" at once.
 fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) -> PortTargets {
     let mut port = PortTargets { device: device.to_owned(), ..PortTargets::default() };
     for family in Family::BOTH {
@@ -189,7 +195,8 @@ pub(super) fn ports(
     });
 
     let mut ports = IngressPorts::new();
-    // The port numbers that a network has lost, by VNI, network name, protocol and the port's holder.
+    // The ports that a network cannot publish here because they are taken. The key is the network's VNI and name, the
+    // protocol, and a description of who has the port.
     let mut conflicts: BTreeMap<(Vni, &str, Protocol, String), Vec<u16>> = BTreeMap::new();
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {

@@ -1,8 +1,8 @@
-//! Finds the TCP ports on which containers of this host do not listen.
+//! Health checks for the routing mesh: finds the published TCP ports on which local containers do not listen.
 //!
-//! A probe is a SYN from the gateway's address. The kernel answers the SYN-ACK with a reset, so the server accepts no
-//! connection. A port counts as closed only if it answers with a reset, not if the container's firewall drops the probe
-//! or rejects it by ICMP.
+//! A probe is a SYN from the gateway's address. If the container replies with SYN-ACK, the host's kernel resets the
+//! connection, so the application never sees it. A port counts as closed only if the container replies with RST. It
+//! does not count as closed if the container's firewall drops the probe or rejects it by ICMP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -42,14 +42,14 @@ pub(super) struct Probes {
     has_changed: bool,
 }
 
-/// The probes of one gateway.
+/// The socket and the results of the TCP health checks that are sent from one gateway address.
 #[derive(Default)]
 struct Prober {
     /// `None` as long as the socket cannot be opened, for example because the gateway's IPv6 address is still
     /// tentative.
     socket: Option<SynSocket>,
     targets: BTreeSet<SocketAddr>,
-    /// The closed ports, with the number of probes since their last reset.
+    /// The closed ports, each with the number of unanswered probes since the port last replied with RST.
     closed: BTreeMap<SocketAddr, u8>,
     /// The ports whose last probe the firewall of this host has refused.
     blocked: BTreeSet<SocketAddr>,

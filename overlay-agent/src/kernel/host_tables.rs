@@ -18,7 +18,7 @@ use crate::upgrade;
 /// How many changes are sent at once. The kernel's replies must fit into the socket's buffer (about 200 KiB).
 const MAX_BATCH_CHANGES: usize = 128;
 
-/// The links, the entries and the firewall of a host: in the kernel, or in the simulation.
+/// Access to a host's links, FDB and neighbour entries, and firewall. Tests replace the kernel with a simulation.
 pub(crate) trait HostTables: Debug + Send + Sync {
     /// Lists all links.
     fn links(&mut self) -> Result<Vec<Link>, KernelError>;
@@ -30,7 +30,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError>;
     /// Sets the source address of the VXLAN device with the index `device`.
     fn set_tunnel_address(&mut self, device: u32, address: IpAddr) -> Result<(), KernelError>;
-    /// Returns the networks whose entries another control plane writes.
+    /// Returns the networks whose FDB entries are written by another control plane, such as FRR with EVPN.
     fn foreign_overlays(&mut self) -> Result<Vec<Vni>, KernelError>;
     /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;

@@ -67,16 +67,16 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each container of this host has its entries. If not, a container is being connected, or the agent has
-    /// deleted its entries, see [`Overlay::repair_local`].
+    /// Whether each local container has its FDB and neighbour entries. Entries are missing while ADD is still running,
+    /// or if the agent has overwritten them in a race with ADD, see [`Overlay::repair_local`].
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()
     }
 }
 
-/// Whether a container on another host has the MAC or IP address of an entry. Then that container's entries may have to
-/// be written again.
+/// Whether a remote container has the same MAC or IP address as a changed local `entry`. If so, the change may have
+/// overwritten or deleted the kernel's entries for that remote container.
 fn is_on_another_host(entry: Entry, remote: &RemoteNetwork) -> bool {
     match entry {
         Entry::Tunnel { mac, .. } | Entry::Port { mac } => remote.endpoints.contains_key(&mac),

@@ -36,14 +36,15 @@ pub(crate) use tunnel_addresses::TunnelAddresses;
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// Until this time, entries that a previous agent process wrote are kept, except the entries for `complete_hosts`.
+    /// The end of the grace period after the agent's start. Until then, the previous agent process's entries are kept,
+    /// except for the `complete_hosts`, whose current endpoints have all arrived.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
     /// The other hosts of each network at the last update.
     hosts: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
-    /// The networks of other control planes at the last update.
+    /// The networks that another control plane, such as FRR, managed at the last update.
     foreign: Vec<Vni>,
     /// The entries of this host's containers, as of the last update and the notifications since then. `None`: the
     /// entries must be dumped again.
@@ -65,7 +66,7 @@ struct Senders {
 /// The result of [`OverlayTables::update`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Update {
-    /// The networks of this host that have no other control plane.
+    /// This host's networks, except the networks that another control plane, such as FRR, manages.
     pub networks: LocalNetworks,
     /// One error message for each change that the kernel has refused.
     pub problems: Vec<String>,
@@ -117,7 +118,7 @@ impl OverlayTables {
         self.is_starting() && !self.complete_hosts.contains(&vtep)
     }
 
-    /// Whether entries of a previous process may still be kept.
+    /// Whether the agent is in the grace period after its start, in which it keeps its previous process's entries.
     #[must_use]
     pub fn is_starting(&self) -> bool {
         Instant::now() < self.stale_until
@@ -189,8 +190,8 @@ impl OverlayTables {
         Ok(Some(networks))
     }
 
-    /// Rewrites the hosts that may send VXLAN packets if any firewall rule has changed: when ADD or `cnm repair`
-    /// restores deleted rules, their set of hosts is empty. Returns an error message for each change that the kernel
+    /// Refills the nftables sets of allowed VXLAN senders if the ruleset has changed. This is needed because ADD and
+    /// `cnm repair` recreate deleted rules with empty sets. Returns an error message for each change that the kernel
     /// has refused.
     ///
     /// This function polls. A subscription to nftables events would slow down kube-proxy, because the kernel would then

@@ -39,7 +39,7 @@ fn without_remote_entries() -> [SockFilter; 7] {
     const FLAGS: u32 = 16 + 10;
     // `jt` and `jf` are the numbers of instructions that are skipped if a comparison is true and false.
     let instruction = |code: u32, k: u32, jt, jf| SockFilter::new(code as u16, jt, jf, k);
-    // The filter reads numbers in network byte order.
+    // BPF loads values in network byte order, but netlink uses host byte order. So convert the constant with `to_be`.
     let is_kind = |kind: u16, jt, jf| instruction(BPF_JMP | BPF_JEQ, kind.to_be().into(), jt, jf);
     [
         instruction(BPF_LD | BPF_H | BPF_ABS, KIND, 0, 0),
@@ -52,8 +52,8 @@ fn without_remote_entries() -> [SockFilter; 7] {
     ]
 }
 
-/// Whether a datagram has a notification that can concern an overlay. Notifications about the host's own ARP entries,
-/// which change every few seconds, do not.
+/// Whether a netlink datagram can concern an overlay. Updates of dynamic ARP entries, which occur every few seconds,
+/// are irrelevant.
 fn is_relevant(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         let is_entry = [RTM_NEWNEIGH, RTM_DELNEIGH].contains(&kind);
@@ -63,8 +63,8 @@ fn is_relevant(datagram: &[u8]) -> bool {
     })
 }
 
-/// Whether a relevant datagram has the neighbour entry of a new container, which the other hosts must know before its
-/// first packet.
+/// Whether a netlink datagram announces a new container's neighbour entry. That is urgent, because other hosts cannot
+/// reply to the container until they know its address.
 fn has_new_address(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         kind == RTM_NEWNEIGH && payload.first().copied().map(i32::from) != Some(AF_BRIDGE)

@@ -33,7 +33,8 @@ pub(super) struct Port<'a> {
     pub(super) addresses: Vec<IpNet>,
 }
 
-/// The links of an overlay whose endpoints a control plane distributes.
+/// The links and table entries of an overlay that relies on a control plane (this agent, or a BGP daemon) to learn its
+/// remote containers.
 #[derive(Debug)]
 pub(super) struct Overlay<'a> {
     pub(super) name: &'a str,
@@ -54,8 +55,8 @@ pub(super) struct Overlay<'a> {
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     Owner::network_of_alias(&device.alias)?;
-    // Exclude the networks without a control plane. With a static list of hosts, the device has `learning`. With a
-    // static list of containers, it does not flood.
+    // Exclude statically configured overlays, which need no control plane. If the configuration lists the hosts, the
+    // VXLAN device has `learning` on. If it lists the containers, the device's bridge port has flooding off.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }
@@ -75,7 +76,8 @@ impl Tables {
         let links: HashSet<u32> = members.clone().chain([bridge]).map(|link| link.index).collect();
         let entries = self.entries.iter().filter(|entry| links.contains(&entry.link)).collect();
 
-        // DEL first moves a container's link to another link group, so containers that are being deleted are skipped.
+        // Select the bridge ports in the network's link group. This skips containers that are being deleted, because
+        // DEL first moves their link to another group.
         let containers = members.filter(|port| port.group == network_group(name));
         let ports =
             containers.map(|link| (link.index, Port { link, addresses: OwnerTag::addresses(&link.alias) })).collect();
@@ -114,7 +116,7 @@ impl Overlay<'_> {
         hosts.collect()
     }
 
-    /// Returns the ports with static entries, by MAC address: the containers of this host.
+    /// Returns the MAC address and the bridge port of each local container, from the bridge's static FDB entries.
     pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &Port<'_>)> {
         self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && !listed.is_own_address() => {
@@ -124,7 +126,8 @@ impl Overlay<'_> {
         })
     }
 
-    /// Returns the containers and the gateway of this host. Neighbour entries without a port are ignored.
+    /// Returns the containers and the gateway of this host. A neighbour entry is ignored unless its MAC address belongs
+    /// to a local container.
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()

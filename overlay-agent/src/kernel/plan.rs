@@ -69,11 +69,12 @@ impl Overlay<'_> {
         macs.collect()
     }
 
-    /// Whether a control plane has created an entry for another host.
+    /// Whether an FDB or neighbour entry was written by a control plane, and leads to another host.
     ///
-    /// The flag `extern_learn` is not enough. If ADD replaces such an entry by a static one for a container, the flag
-    /// stays, so the link is compared, too. And the kernel shows the flag of the first broadcast entry on all broadcast
-    /// entries, so `previous_hosts` is compared, too.
+    /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases. First, it stays set when ADD
+    /// replaces the entry for a container that has moved here. So the entry must also be on the VXLAN device or the
+    /// bridge. Second, the kernel reports the first broadcast entry's flags for all broadcast entries. So a broadcast
+    /// entry also counts if its destination is in `previous_hosts`.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,

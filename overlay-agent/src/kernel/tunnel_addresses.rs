@@ -74,7 +74,8 @@ fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, address
 
     replacements.into_iter().find(|address| {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        // With the host's underlay address, the packets of an encrypted network would be sent in clear text.
+        // Replace a WireGuard address only with another WireGuard address. With an underlay address, an encrypted
+        // network would send its packets in clear text.
         let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
         address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
     })

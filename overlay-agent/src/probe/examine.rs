@@ -1,4 +1,4 @@
-//! Probes all other hosts for a status request, and adds the results to the status.
+//! Pings all other hosts for a status request, optionally tests their VXLAN ports, and adds the results to the status.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     targets: Targets,
 }
 
-/// What the probes have found.
+/// The round-trip times and port test results that were measured for one status request.
 pub(crate) struct Results {
     round_trips: BTreeMap<IpAddr, Duration>,
     targets: Targets,
@@ -74,7 +74,7 @@ impl Plan {
         let Self { port, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
-            // Without CAP_NET_RAW, nothing can be measured.
+            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW.
             if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
                 pings.spawn(async move { Some((host, pinger.echo(0).await?)) });
             }

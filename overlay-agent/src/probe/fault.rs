@@ -1,4 +1,4 @@
-//! What can be wrong with the path to another host, and how to correct it.
+//! The faults that pings and port tests can find on the network path to another host, with advice for each fault.
 
 use std::net::IpAddr;
 
@@ -12,19 +12,20 @@ use crate::problem::{Problem, network_problem};
 pub(super) enum Fault {
     /// The host answers neither at its tunnel address nor in the overlay.
     Unreachable,
-    /// The host answers, but not to packets for its VXLAN port.
+    /// The host is reachable, but UDP packets to its VXLAN port are lost.
     VxlanIsDropped,
     /// The path MTU is only this many bytes, which is too small for the network.
     Mtu(usize),
 }
 
-/// Returns the size of the largest packets of a network to a tunnel address, with all headers.
+/// Returns the path MTU that an overlay needs between the hosts: the containers' MTU plus the VXLAN overhead. The
+/// overhead depends on whether the tunnel address `vtep` is IPv4 or IPv6.
 pub(super) fn packet_size(network: &LinkSettings, vtep: IpAddr) -> usize {
     (network.mtu + Vxlan::overhead(vtep)) as usize
 }
 
 impl Fault {
-    /// Describes the fault of the path to the `host` with the tunnel address `vtep`.
+    /// Turns this fault into a problem with advice. `host` and `vtep` are the other host's name and tunnel address.
     pub(super) fn problem(self, vni: Vni, network: &LinkSettings, host: &str, vtep: IpAddr) -> Problem {
         let (what, advice) = match self {
             Self::Unreachable => {

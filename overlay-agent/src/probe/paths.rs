@@ -52,13 +52,13 @@ struct Path {
     vni: Vni,
     /// Tunnel address of the other host.
     vtep: IpAddr,
-    /// Size of the largest packets in bytes, with all headers.
+    /// The path MTU that the overlay needs, in bytes: the containers' MTU plus the VXLAN overhead.
     size: usize,
     /// The other host's address in the overlay. `None` if the hosts cannot ping each other there.
     gateway: Option<Destination>,
 }
 
-/// What a measurement finds out about a path.
+/// Selects whether to measure only a path's round-trip time, or also its MTU.
 #[derive(Clone, Copy)]
 enum Extent {
     RoundTrip,
@@ -74,7 +74,7 @@ struct Measurement {
     has_mtu: bool,
 }
 
-/// What is known about a path.
+/// The latest measurements of the path to another host, and when the next ones are due.
 #[derive(Default)]
 struct PathState {
     /// The name of the other host.
@@ -135,14 +135,14 @@ impl Paths {
                 let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
                 let extent = if state.mtu_due <= now { Extent::RoundTripAndMtu } else { Extent::RoundTrip };
                 let measurement = measure(sockets.clone(), path, timeout, extent);
-                // Without CAP_NET_RAW, nothing can be measured.
+                // The measurement fails without CAP_NET_RAW. Use an empty result then, which reports no fault.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
             }
         }
     }
 
-    /// Waits until a measurement has changed the problem of a path. Returns `false` when no measurement is running.
-    /// Cancel safe.
+    /// Waits until a path's fault has appeared, changed or disappeared, and returns `true`. Returns `false` when no
+    /// measurement is running. Cancel safe.
     pub(crate) async fn changed(&mut self) -> bool {
         while let Some(Ok((path, measurement))) = self.running.join_next().await {
             self.started.remove(&path);
@@ -233,7 +233,8 @@ async fn measure(
             Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(0).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }
-            // The heartbeats show that the address works, so a firewall drops only the pings.
+            // The ping is lost, but heartbeats arrive from the same address. So the path works, and a firewall only
+            // drops ICMP, which is not a fault.
             None if vtep == agent.ip() => None,
             Some(_) | None => Some(Fault::Unreachable),
         };
@@ -254,7 +255,7 @@ async fn measure(
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
-/// Returns the size of the largest packets that arrive, with all headers, or `None` if the host does not answer.
+/// Measures the path MTU to a host's tunnel address. Returns `None` if the host does not answer.
 async fn measure_mtu(
     sockets: &dyn ProbeSockets,
     Path { vtep, size, gateway, .. }: Path,

@@ -63,7 +63,8 @@ pub(crate) async fn answers(
             let Ok(mut pinger) = Pinger::open(&*sockets, destination, timeout.saturating_sub(delay)) else {
                 return false;
             };
-            // Any ICMP packet of the host counts, for example "port unreachable" for its stopped agent.
+            // Any ICMP packet from the host proves that it is up, even a "port unreachable" for gossip that was sent to
+            // its stopped agent.
             pinger.exchange(0, |_| Some(0)).await.is_some()
         });
     }
@@ -121,8 +122,8 @@ impl Pinger {
                 let middle = largest.midpoint(too_large);
                 if self.echo(middle).await.is_some() { largest = middle } else { too_large = middle }
             }
-            // Confirm the limit. If the larger size arrives now, the host was only disconnected for a moment, so search
-            // again.
+            // Try the smallest failed size again. If it arrives now, it was lost in a brief outage and not because of
+            // its size, so repeat the search.
             if self.echo(too_large).await.is_none() {
                 return Some(largest);
             }
@@ -143,7 +144,7 @@ impl Pinger {
             let _ = self.socket.send(&request).await;
 
             let reply = async {
-                // The rest of a longer packet is not needed.
+                // Only the reply's headers are read, so it does not matter that this buffer truncates longer packets.
                 let mut packet = [0; 128];
                 loop {
                     // Ignore errors: the kernel reports each ICMP error only once, so this loop does not spin.

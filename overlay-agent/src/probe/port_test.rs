@@ -1,8 +1,9 @@
-//! Tests whether UDP packets reach a port of another host and the same port of this host, and how large they may be.
+//! Tests whether UDP packets pass in both directions between two hosts' VXLAN ports, and measures the path MTU. The
+//! test needs no ICMP: one agent sends UDP packets ("probes"), and the other agent answers them.
 //!
-//! The port belongs to the kernel's VXLAN socket, or to nothing. So both agents read the probes from a raw socket,
-//! which gets a copy of what has passed the firewall. A raw socket slows down all UDP packets, so it is open only
-//! during a test, which one agent requests from the other by an encrypted message. No ICMP is needed.
+//! The agents cannot bind the VXLAN port, because the kernel's VXLAN socket may own it. So they read the probes from a
+//! raw socket, which gets a copy of each UDP packet that has passed the firewall. A raw socket slows down all UDP
+//! traffic, so it is open only during a test. An encrypted message asks the other agent to open its raw socket.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,24 +24,25 @@ use super::sockets::{ProbeSocket, ProbeSockets};
 use super::{IPV4_HEADER, IPV6_HEADER};
 use crate::transport::Port;
 
-/// How long a test may take. `cnm` waits for five seconds.
+/// The timeout of a port test. It must be shorter than the five seconds that `cnm` waits for the agent's response.
 const TEST_TIME: Duration = Duration::from_millis(3500);
 /// How long to wait for the first response before a port counts as closed.
 const OPEN_TIME: Duration = Duration::from_millis(2500);
 /// The pause before an unanswered probe is repeated.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// How many probes must be lost until a port counts as closed. With fewer, this process has had too little CPU time.
+/// How many probes must go unanswered before a port counts as closed. If fewer were sent before the timeout, this
+/// process was starved of CPU time, and the test has no result.
 const MIN_PROBES: usize = 10;
 /// How many packet sizes are tried in one round of the MTU search.
 const SIZES: u16 = 8;
 /// The size of the first probe.
 const MIN_SIZE: u16 = 80;
-/// The size of the small probe that ends each round, and shows that the other agent still answers. A probe over IPv6
-/// needs at least 69 bytes.
+/// The size of the small control probe that follows each batch of MTU probes. Its response shows that the other agent
+/// still answers, so larger probes were lost because of their size. A probe over IPv6 needs at least 69 bytes.
 const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 /// The largest MTU that is tried.
 pub(crate) const MAX_MTU: u16 = 9216;
-/// In how many rounds the next larger size must be lost before the MTU search ends.
+/// The MTU search ends when a probe that is one byte larger than the best size so far has been lost this many times.
 const MAX_LOSSES: usize = 4;
 const UDP_HEADER: usize = 8;
 const VXLAN_HEADER: usize = 8;
@@ -66,7 +68,8 @@ struct Probe {
 }
 
 impl Probe {
-    /// Returns the UDP payload. It begins like a VXLAN packet without a VNI, which VXLAN devices drop.
+    /// Returns the probe's UDP payload. It starts with an all-zero VXLAN header, which is invalid, so that a VXLAN
+    /// device on the tested port drops the probe.
     fn encode(self) -> Vec<u8> {
         let [target, size] = [self.target, self.size].map(u16::to_be_bytes);
         [&[0; VXLAN_HEADER][..], &self.test.to_be_bytes(), &target, &size, &[self.is_response.into()]].concat()
@@ -102,7 +105,7 @@ impl Listener {
     }
 
     fn open(sockets: &dyn ProbeSockets, family: Domain, test: u64) -> io::Result<Self> {
-        // IPv4 sockets also receive the IP header, to which no probe adds options.
+        // A raw IPv4 socket also receives the IP header. Its length is fixed, because probes have no IP options.
         let ip_header = if family == Domain::IPV4 { IPV4_HEADER } else { 0 };
         let offset = (ip_header + UDP_HEADER + VXLAN_HEADER) as u32;
         let step = |code: u32, jf, k| SockFilter::new(code as u16, 0, jf, k);
@@ -153,7 +156,8 @@ pub(crate) async fn serve(sockets: Arc<dyn ProbeSockets>, mut requests: broadcas
 async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
     loop {
         let (probe, sender) = listener.receive().await;
-        // Each response has a new source port, so that no firewall takes it for part of a connection.
+        // Send each response from a new source port. A stateful firewall then treats it as a new connection, like a
+        // real VXLAN packet, so the response tests the reverse direction.
         if !probe.is_response
             && let Ok(socket) = sockets.open_udp(sender.ip())
             && socket.connect(sender).await.is_ok()
@@ -258,7 +262,7 @@ impl Path {
         let ip_header = if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
         let mut payload = Probe { size, ..self.probe }.encode();
         payload.resize(usize::from(size) - ip_header - UDP_HEADER, 0);
-        // The first attempt fails if the kernel reports an ICMP error of a previous probe.
+        // Retry once: if an earlier probe caused an ICMP error, send(2) returns that error instead of sending.
         if self.socket.send(&payload).await.is_err() {
             let _ = self.socket.send(&payload).await;
         }

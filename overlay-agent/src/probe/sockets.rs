@@ -32,7 +32,8 @@ sockopt_impl!(
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Destination {
     pub(crate) address: IpAddr,
-    /// For an address in an overlay, the index of its bridge: two overlays may have the same subnet.
+    /// The index of the overlay's bridge, if the address is inside an overlay. The socket is bound to that bridge,
+    /// because two overlays may have the same subnet.
     pub(crate) bridge: Option<u32>,
 }
 
@@ -75,7 +76,7 @@ impl ProbeSockets for KernelSockets {
         let protocol = if address.is_ipv4() { Protocol::ICMPV4 } else { Protocol::ICMPV6 };
         let socket = Socket::new(Domain::for_address((address, 0).into()), Type::RAW.nonblocking(), Some(protocol))?;
         if let Some(bridge) = bridge {
-            // On Linux, this is SO_BINDTOIFINDEX, which serves both address families.
+            // Despite its `_v4` suffix, this method also works for IPv6: on Linux, it sets SO_BINDTOIFINDEX.
             socket.bind_device_by_index_v4(NonZeroU32::new(bridge))?;
         }
         register(socket)

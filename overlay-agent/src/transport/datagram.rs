@@ -72,18 +72,20 @@ impl Keys {
 /// The header of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// Session of the sender: a random number for each process.
+    /// The sender's session number, which each agent process chooses randomly at its start.
     pub(super) from: u64,
-    /// Session of the receiver, or 0 if the sender does not know it yet. After a restart, the receiver has another
-    /// session, so it refuses datagrams that were recorded before.
+    /// The receiver's session number, or 0 if the sender does not know it yet. A restarted receiver has a new number,
+    /// so an attacker cannot replay datagrams from before the restart.
     pub(super) to: u64,
     /// Number of the datagram. The sender never uses a number twice.
     pub(super) counter: u64,
-    /// For which chitchat instance the message is: 0 for the hosts, otherwise the VNI of a network.
+    /// The gossip instance that gets the message: 0 for the cluster's membership, or a VNI for that network's
+    /// endpoints.
     pub(super) instance: u32,
     /// The index of this datagram among the parts of its message.
     pub(super) part: u8,
-    /// Number of parts of the message. Their datagrams have successive numbers. 0 if the datagram has no message.
+    /// The number of datagrams into which the message is split. These datagrams have consecutive `counter` values. The
+    /// number is 0 for a handshake, which carries no message.
     pub(super) parts: u8,
 }
 

@@ -1,4 +1,5 @@
-//! Sends and receives the messages of all chitchat instances, encrypted, over one UDP port.
+//! Sends and receives all gossip messages, encrypted, over one UDP port. The agent runs several instances of the gossip
+//! library chitchat: one for the cluster's membership, and one for each network.
 //!
 //! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver.
 //! If the receiver's number is wrong, the receiver refuses the datagram, and answers with an empty datagram, which has
@@ -43,7 +44,8 @@ const MAX_WAITING_MESSAGES: usize = 256;
 /// The size limit of decompressed messages, in bytes. chitchat's messages are a little shorter.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// The instance number of the messages that ask a host to take part in a port test. No VNI has this number.
+/// The value of `Header::instance` that marks a request for a port test instead of a gossip message. The field
+/// otherwise holds 0 or a 24-bit VNI, so the value cannot collide.
 const PORT_TEST: u32 = u32::MAX - 7;
 
 /// A received message, decoded and as bytes.
@@ -104,7 +106,7 @@ impl Port {
         self.keys.send_replace(keys);
     }
 
-    /// Returns the transport of one chitchat instance: 0 for the hosts, otherwise the VNI of a network.
+    /// Returns the transport for one gossip instance: 0 for the cluster's membership, or a VNI for that network.
     pub(crate) fn instance(&self, instance: u32) -> impl Transport {
         Instance { port: self.clone(), instance }
     }
@@ -179,7 +181,8 @@ impl Socket for InstanceSocket {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let Received { from, message, bytes } = self.inbox.recv().await.context("the UDP port is closed")?;
-            // chitchat would panic if its list of processes did not fit into a message.
+            // Drop a message that adds too many agent processes. The gossip library lists all known processes in its
+            // own messages, and panics if the list does not fit.
             if self.processes.add(&bytes) {
                 return Ok((from, message));
             }
@@ -194,7 +197,7 @@ struct Worker<D> {
     /// Where other hosts reach this process.
     address: SocketAddr,
     keys: watch::Receiver<Keys>,
-    /// Session of this process.
+    /// This process's random session number, which protects against replayed datagrams.
     session: u64,
     /// Number of the last datagram that was sent.
     counter: u64,
@@ -205,7 +208,7 @@ struct Worker<D> {
     inboxes: Inboxes,
     statistics: Arc<Mutex<Statistics>>,
     port_tests: broadcast::Sender<u64>,
-    /// Compression reduces messages to a fifth, because each has a list of all hosts.
+    /// Compresses outgoing messages. They shrink to a fifth, because each contains a repetitive list of all hosts.
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
 }
@@ -218,7 +221,8 @@ struct Peer {
     /// The datagram version to use for the peer. Until its handshake arrives, this is 0, which selects the oldest
     /// version.
     version: u8,
-    /// The last message of each instance, which is sent when the session is known.
+    /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
+    /// session number.
     waiting: BTreeMap<u32, Vec<u8>>,
 }
 
@@ -276,7 +280,8 @@ impl<D: Datagrams> Worker<D> {
     /// Sends a handshake, from which the receiver learns this process's session number. `session` is the receiver's
     /// number, or 0.
     async fn send_empty(&mut self, to: SocketAddr, session: u64) {
-        // Report the receiver's address as seen only if a datagram has really come from there.
+        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. A session
+        // number of 0 means that this handshake does not answer a datagram, so there is no address to report.
         let seen = if session == 0 { None } else { Some(to) };
         let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;

@@ -1,4 +1,4 @@
-//! Limits the number of agent processes that chitchat knows.
+//! Limits the number of agent processes that the gossip library chitchat knows. Each start of an agent adds a process.
 //!
 //! Most of chitchat's messages contain a list of all processes that ran lately. If the list exceeds one message,
 //! chitchat panics.
@@ -9,9 +9,9 @@ use chitchat::{ChitchatId, Deserializable, Serializable};
 
 /// The maximum size of the process list, in bytes. A message holds 65,507 bytes, and needs room for changes, too.
 const MAX_LIST_BYTES: usize = 60_000;
-/// The size of the heartbeat and versions of a process in the list.
+/// The bytes that follow each process id in the list: a heartbeat counter and two version numbers, 8 bytes each.
 const DIGEST: usize = 3 * 8;
-/// The size of the magic number and protocol version of a message.
+/// The bytes before a gossip message's type: the magic number and the protocol version.
 const PREFIX: usize = 3;
 /// The types of the chitchat messages that contain a process list: SYN and SYN-ACK.
 const WITH_LIST: [u8; 2] = [0, 1];

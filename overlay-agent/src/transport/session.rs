@@ -8,7 +8,7 @@ use super::statistics::Rejection;
 pub(super) struct Session {
     /// The highest datagram number that has arrived.
     highest: u64,
-    /// Which of the numbers up to the highest have arrived: bit 0 stands for the highest.
+    /// The replay window as a bitmap: bit `n` is set if the datagram with the number `highest - n` has arrived.
     arrived: u128,
     /// The message whose parts are arriving.
     message: Option<PartialMessage>,

@@ -52,8 +52,8 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
         }
     };
 
-    // Enlarge the receive buffer, because a host that joins receives the states of many hosts at once. Ignore errors:
-    // without CAP_NET_ADMIN, chitchat repeats what the default buffer could not hold.
+    // Enlarge the receive buffer, because a host that joins receives the states of many hosts at once. The call fails
+    // without CAP_NET_ADMIN. Ignore that: gossip resends any data that the smaller buffer drops.
     let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));
     Ok(socket)
 }

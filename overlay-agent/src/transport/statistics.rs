@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How many senders of refused datagrams are remembered. An attacker can invent any number of them.
+/// The maximum number of remembered senders. The limit bounds the memory, because source addresses can be spoofed.
 const MAX_SENDERS: usize = 1000;
 
 /// Why a datagram was refused.
@@ -43,8 +43,8 @@ pub(crate) struct Statistics {
     /// The source addresses that other hosts see instead of this host's own address. Empty unless this host is behind
     /// NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
-    /// The senders of datagrams that were accepted since a key was last removed. So each of them has a key that is
-    /// still valid.
+    /// The senders that have proved to have a valid cluster key. The set is cleared when a key is removed from the
+    /// configuration, because they may have used that key.
     pub(crate) authenticated: BTreeSet<SocketAddr>,
     /// Whether a key was removed from the configuration while this process ran.
     pub(crate) has_removed_key: bool,

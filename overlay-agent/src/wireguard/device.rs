@@ -14,7 +14,7 @@ use wireguard::{Peer, PeerChange, PublicKey, WireGuard};
 
 use crate::host::is_tunnel_address;
 
-/// The bytes that WireGuard adds to each packet: an IPv6 header, a UDP header, and its own.
+/// The bytes that WireGuard adds to each packet: an IPv6 header, a UDP header, and WireGuard's header and tag.
 const OVERHEAD: u32 = 40 + 8 + 32;
 /// The smallest MTU with which a link can have IPv6 addresses.
 const MIN_MTU: u32 = 1280;
@@ -53,8 +53,8 @@ impl Device {
         self.endpoint
     }
 
-    /// Restores the device's key, port, routing rules, MTU and address, and returns the public key and the peers. A
-    /// device that was down has lost its address and its routes.
+    /// Restores the device's key, port, routing rules, MTU and address, and returns the public key and the peers. This
+    /// is needed repeatedly: for example, the kernel deletes the address and the routes if the device is set down.
     pub(super) fn restore(&mut self) -> Result<(PublicKey, BTreeMap<PublicKey, Peer>), KernelError> {
         let mut settings = self.wireguard.read(NAME)?;
         if settings.public_key.is_none() || settings.port != self.endpoint.port() {
@@ -68,9 +68,9 @@ impl Device {
 
         let name = LinkName::Name(NAME.to_owned());
         let link = self.linux.link(Netns::Host, &name)?.unwrap_or_default();
-        // Only this host and the other hosts may send packets into the tunnels, and only to each other. Otherwise this
-        // host would forward forged VXLAN packets of containers and of its LAN, and the receiver would trust them as
-        // this host's packets.
+        // These routing rules let only the cluster's hosts send packets into the WireGuard tunnels. Without them, a
+        // container or a machine on the LAN could route forged VXLAN packets through this host, and the receiver would
+        // trust the packets because they arrive through WireGuard.
         let rules = RoutingRule::of_tunnels(NAME, self.address.trunc());
         let mut changes: Vec<Change> = rules.into_iter().map(Change::AddRule).collect();
         if let Some(mtu) = self.mtu()?
@@ -131,8 +131,8 @@ impl Device {
         self.set_keepalive(connected)
     }
 
-    /// Changes peers. A peer that gets another address is contacted at once: the kernel sends a packet when the
-    /// keepalive is switched on.
+    /// Applies `changes` to the WireGuard peers. If a peer's endpoint changes, its keepalive is switched off and on,
+    /// which makes the kernel send a packet to the new endpoint at once.
     pub(super) fn change_peers(
         &mut self,
         mut changes: Vec<(PublicKey, PeerChange)>,

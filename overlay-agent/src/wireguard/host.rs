@@ -1,4 +1,6 @@
-//! What WireGuard needs to know about other hosts.
+//! The settings that hosts advertise so that other hosts can add them as WireGuard peers.
+//!
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +20,8 @@ pub(crate) struct Tunnel {
     pub(crate) endpoint: SocketAddr,
     /// The fingerprints of the cluster keys that the host has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// The public endpoints from which the packets of hosts behind NAT arrive. Only seeds advertise them, so that the
-    /// state does not grow with the square of the hosts.
+    /// The public address and port that this host sees for each host behind NAT. Only hosts listed in `seeds` advertise
+    /// this map. If every host did, the gossip state would grow quadratically.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The relay through which the host reaches peers that it cannot connect to directly.

@@ -7,7 +7,7 @@ use crate::transport::KEY_SIZE;
 /// Identifies a key of the cluster without revealing it.
 pub(crate) type Fingerprint = u64;
 
-/// The preshared keys of WireGuard that belong to the keys of the cluster, in the same order.
+/// The WireGuard preshared keys: one is derived from each cluster key, in the order of the configuration.
 ///
 /// A host can only connect with one of these keys. So a machine with a stolen key is disconnected when the cluster's
 /// key is rotated.
@@ -41,8 +41,9 @@ impl PresharedKeys {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
-    /// Returns the first key that another host has `offered`, too. During a key rotation, the hosts have several keys
-    /// in common, so both must search them in the same host's `order`.
+    /// Returns the preshared key to use with a host that has `offered` these key fingerprints. During a key rotation,
+    /// two hosts have several keys in common, but must pick the same one. So both take the first common key in one
+    /// host's list, and `order` says whose list that is.
     pub(super) fn common(&self, offered: &[Fingerprint], order: KeyOrder) -> Option<[u8; KEY_SIZE]> {
         let first = match order {
             KeyOrder::ThisHost => self.0.iter().find(|(fingerprint, _)| offered.contains(fingerprint)),

@@ -1,4 +1,7 @@
 //! Plans the WireGuard peer for each other host: its preshared key, its endpoint, and whether a third host must relay.
+//!
+//! In this module, an endpoint is a peer's UDP address, as in wg(8). Seeds are the hosts that agents contact first.
+//! They advertise the public endpoints that they observe for hosts behind NAT, and serve as relays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -13,8 +16,8 @@ use crate::host::{HostId, tunnel_address};
 
 /// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
-/// How often each endpoint is tried before two hosts behind NAT use a relay. A NAT router passes the other side's
-/// packets only after its own host has sent some.
+/// How often each endpoint is tried before two hosts behind NAT use a relay. The first attempt at hole punching may
+/// fail, because a NAT router passes incoming packets only after its own host has sent packets to that peer.
 const ROUNDS: usize = 2;
 /// Without a new handshake for this time, WireGuard closes a connection (`REJECT_AFTER_TIME`).
 const SESSION_TIMEOUT: Duration = Duration::from_secs(180);
@@ -80,7 +83,8 @@ impl Planner {
 
         for host in hosts {
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
-            // A host without a common key lacks the cluster's new key, so its peer is removed.
+            // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
+            // peer is then removed below.
             let Some(key) = this.keys.common(&host.tunnel.keys, order) else { continue };
             let peer = peers.get(&host.tunnel.public_key);
             let keepalive = if needs_connection(this, host) { KEEPALIVE } else { 0 };
@@ -113,7 +117,7 @@ impl Planner {
     }
 
     /// Chooses the endpoint to set for a peer: the first candidate if the host is new or has moved, and the next
-    /// candidate if it does not answer. Returns `None` keeps the endpoint that WireGuard has.
+    /// candidate if it does not answer. Returns `None` to keep the peer's current endpoint.
     fn choose_endpoint(
         &mut self,
         this: &OwnHost<'_>,
@@ -195,7 +199,8 @@ fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec
         let observed = hosts.iter().filter_map(|seed| seed.tunnel.observed.get(&host.id));
         endpoints.extend(observed);
     }
-    // Behind different NATs, two hosts can have the same address.
+    // Skip the host's private endpoint if it equals this host's own endpoint, which can happen behind different NATs.
+    // This host would otherwise send packets to itself.
     if host.tunnel.endpoint != this.endpoint {
         endpoints.push(host.tunnel.endpoint);
     }

@@ -1,4 +1,7 @@
-//! Answers the requests of the plugin and of `cnm`.
+//! Answers the requests that the plugin `vxlan-overlay` and the command `cnm` send to the agent's Unix socket.
+//!
+//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
+//! addresses.
 
 use std::time::Duration;
 
@@ -53,8 +56,8 @@ impl Agent<'_> {
                 self.cluster.define_network(network.clone());
                 if let Some(check) = self.last_status_check.take_if(|check| check.vni == network.vni) {
                     self.cluster.claim_in_advance(&check);
-                    // Write the claim's file at once, because `cnm network rm` releases the claim by deleting that
-                    // file.
+                    // Save the reserved host subnets at once. `cnm network rm` releases them by deleting their state
+                    // file, which only works if the file already exists.
                     self.state.save_claims(&self.cluster);
                     self.state.save_admission(&check, self.cluster.host_subnets(check.vni).as_ref());
                 }
@@ -138,8 +141,9 @@ impl Agent<'_> {
         admission
     }
 
-    /// Claims host subnets in the `ingress` networks whose containers were connected before the agent's first start.
-    /// Returns whether there were any such networks.
+    /// Reserves host subnets in the `ingress` networks whose containers were connected before the agent's first start.
+    /// The routing mesh needs the reservation, and these containers' ADD could not request it. Returns whether there
+    /// were any such networks.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         if !self.cluster.is_published() {
             return false;
@@ -157,7 +161,7 @@ impl Agent<'_> {
 
     /// Prepares this host for the containers of an accepted network.
     fn prepare(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
-        // Save the decision, because the next ADD may come while the agent is not running.
+        // Save the host subnets and the tunnel address, so that a later ADD can read them if the agent is not running.
         self.state.save_claims(&self.cluster);
         self.state.save_admission(check, host_subnets);
 

@@ -1,8 +1,8 @@
-//! Encodes endpoints as gossip entries, and decodes them.
+//! Encodes endpoints as gossip entries (key-value pairs), and decodes them.
 //!
-//! chitchat never sends a value that is larger than a message, nor any later value of the same host. So an endpoint
-//! with thousands of names or ports is split: the entry of its MAC address has the first names and ports, and further
-//! entries have the rest. Agents before 0.2.0 ignore the further entries.
+//! The gossip library chitchat cannot send a value that is larger than one message, and such a value also blocks all
+//! later values from the same host. So an endpoint with thousands of names or ports is split. The key `MAC` has the
+//! first names and ports, and the keys `MAC continued N` have the rest. Agents before 0.2.0 ignore these extra keys.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const MAX_BYTES: usize = 60_000;
 const NAMES_PER_ENTRY: usize = 64;
 const PORTS_PER_ENTRY: usize = 128;
 
-/// Returns the key of an endpoint's entry number `number`.
+/// Returns the gossip key for part `number` of an endpoint. Only very large endpoints have more parts than part 0.
 fn key(mac: Mac, number: usize) -> String {
     if number == 0 { mac.to_string() } else { format!("{mac} continued {number}") }
 }
@@ -28,7 +28,7 @@ pub(in crate::cluster) fn mac_of_key(key: &str) -> Option<Mac> {
     key.split(' ').next()?.parse().ok()
 }
 
-/// Returns the entries of a host's endpoints in the gossip instance of their network.
+/// Encodes a host's endpoints in one network as key-value pairs for gossip.
 pub(in crate::cluster) fn encode_endpoints(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut entries = BTreeMap::new();
     for ((mac, record), (whole_key, whole)) in endpoints.iter().zip(encode("", endpoints)) {

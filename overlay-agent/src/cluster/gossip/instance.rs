@@ -1,4 +1,8 @@
-//! One gossip instance: key-value pairs that each host writes, and that chitchat copies to all other hosts.
+//! A gossip instance: one key-value store that the library chitchat replicates between the hosts.
+//!
+//! An agent runs several instances: one for the cluster's membership, and one per network for its endpoints. Each agent
+//! process is a chitchat "node". A node writes only its own key-value pairs (its "state"), and receives copies of all
+//! other nodes' states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,27 +18,28 @@ use tokio::time::Instant;
 use super::push::encode_changes;
 use crate::transport::Port;
 
-/// How often the gossip instance for hosts exchanges its state with three other hosts. These exchanges carry the
-/// heartbeats.
+/// How often the agent gossips about the cluster's membership, each time with three other hosts. These exchanges carry
+/// the heartbeats.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the gossip instance of a network exchanges its state. Changes are sent at once, so this only repairs lost
 /// messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long chitchat keeps deleted entries and dead nodes. Its messages list a dead node for half of this time.
+/// How long the gossip library keeps deleted entries and dead nodes (agent processes that send no heartbeats).
 ///
-/// Each start of an agent adds a node, and all nodes must fit in one message, so this must not be long. The state of a
-/// host that returns later is copied completely.
+/// The period must be short: each restart of an agent leaves a dead node, messages list a dead node for half of the
+/// period, and the list must fit into one message. If a host returns after the period, its whole state is sent again.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// The key that a host writes last. A copy of its state is incomplete if it lacks this key, or has newer entries.
+/// The gossip key that a host writes at the end of each update, as a commit marker. A receiver has only part of an
+/// update if this key is missing, or if another key has a newer version.
 const END: &str = "end";
 /// The key that marks a host which has not written its entries yet, because it is waiting for the other hosts' entries.
 const JOINING: &str = "joining";
 
-/// The maximum number of hosts that get the whole state directly. They relay it to the remaining hosts in about a
-/// second.
+/// The maximum number of hosts to which this host sends its whole gossip state directly. They relay the state to the
+/// remaining hosts in about a second.
 const MAX_EXCHANGES: usize = 100;
 
-/// What [`Instance::write`] has changed.
+/// The result of [`Instance::write`], which says how the change must be sent to the other hosts.
 pub(in crate::cluster) enum Written {
     Nothing,
     /// The whole state must be exchanged: these are the first entries of this process, or too many for one message.
@@ -43,7 +48,7 @@ pub(in crate::cluster) enum Written {
     Changes(Vec<u8>),
 }
 
-/// One gossip instance. It ends when it is dropped.
+/// One key-value store that is replicated by gossip. Dropping the value stops the gossip.
 pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
     port: Port,
@@ -55,8 +60,8 @@ pub(in crate::cluster) struct Instance {
 }
 
 impl Instance {
-    /// Starts an instance: number 0 for the hosts, otherwise the VNI of a network. `changed` is notified when another
-    /// host has written entries.
+    /// Starts a gossip instance. `number` is 0 for the cluster's membership, or a VNI for that network's endpoints.
+    /// `changed` is notified when another host has written entries.
     pub(in crate::cluster) async fn start(
         port: &Port,
         number: u32,
@@ -70,13 +75,14 @@ impl Instance {
             gossip_interval: interval,
             listen_addr: address,
             seed_nodes: vec![],
-            // The failure detector only decides with whom chitchat exchanges its state. It must not mistake the pause
-            // after a burst of messages for a failed host: with these values, the timeout is at least ten intervals.
+            // chitchat's failure detector only selects gossip partners; the agent decides itself which hosts are down.
+            // The detector adapts to the message rate, so it could mistake a normal pause after a burst for a failure.
+            // These values keep its timeout at ten gossip intervals or more.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
-            // Select no host: after each change, chitchat would copy the states of the selected hosts for its watchers,
-            // and the agent has no watchers.
+            // After each change, chitchat clones the state of every host that passes this predicate into a watch
+            // channel. The agent never reads that channel, so reject all hosts to avoid the copies.
             extra_liveness_predicate: Some(Box::new(|_| false)),
         };
         let entries = vec![(JOINING.to_owned(), String::new())];
@@ -112,7 +118,8 @@ impl Instance {
     pub(in crate::cluster) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
-            // A full exchange is needed, so that the hosts learn that this process exists.
+            // Start a full gossip exchange. Sending only the changes does not work if the receivers do not know this
+            // process yet, or if the changes exceed one message.
             Written::First => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
             Written::Changes(message) => hosts.for_each(|host| self.port.send(host, self.number, message.clone())),
         }
@@ -172,12 +179,12 @@ pub(in crate::cluster) fn is_complete(state: &NodeState) -> bool {
     state.get_versioned(END).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
 }
 
-/// Whether a host has not written its entries yet.
+/// Whether a host is still joining: it waits for the other hosts' gossip entries before it writes its own.
 pub(in crate::cluster) fn is_joining(state: &NodeState) -> bool {
     state.contains_key(JOINING)
 }
 
-/// Returns the entries of a complete state.
+/// Returns a host's key-value pairs, without the commit marker `END`.
 pub(in crate::cluster) fn entries(state: &NodeState) -> impl Iterator<Item = (&str, &str)> {
     state.key_values().filter(|(key, _)| *key != END)
 }

@@ -1,22 +1,22 @@
-//! Sends changes of this host directly to all other hosts.
+//! Sends this host's changes directly to all other hosts, without a full gossip exchange.
 //!
-//! An exchange of chitchat contains a list of all hosts, three times. For one new container on 300 hosts, that is 850
-//! kB. But chitchat also accepts changes alone: the last message of an exchange (ACK) has no list. So the changes are
-//! sent as such a message. If a host has missed an earlier change, it ignores the message, and catches up at its next
-//! interval.
+//! A full exchange of the gossip library chitchat (SYN, SYN-ACK, ACK) also transfers lists of all hosts. Announcing one
+//! new container to 300 hosts in that way takes 850 kB. The ACK, however, carries only changes (a "delta"), and
+//! chitchat accepts an ACK without the preceding messages. So this module encodes an ACK itself. A host that has missed
+//! an earlier change ignores the ACK, and catches up in its next regular exchange.
 
 use chitchat::{NodeState, Serializable};
 
 /// The first bytes of an ACK: chitchat's magic number 45139, its protocol version, and the type of the message.
 const ACK: [u8; 4] = [0x53, 0xb0, 0, 2];
-/// The tags in a chitchat delta: `NODE` precedes the host's id, and `ENTRY` each key-value pair.
+/// The type bytes in chitchat's encoding of changes: `NODE` precedes the host's id, and `ENTRY` each key-value pair.
 const NODE: u8 = 0;
 const ENTRY: u8 = 1;
-/// The tags of chitchat's blocks: `END` closes the list. Blocks are sent `UNCOMPRESSED`, because the transport
-/// compresses whole messages.
+/// The type bytes of the blocks into which chitchat divides a message. `END` follows the last block. Blocks are sent
+/// `UNCOMPRESSED`, because the agent's transport compresses whole messages.
 const END: u8 = 0;
 const UNCOMPRESSED: u8 = 2;
-/// The tags of an entry: set and deleted.
+/// The status byte after a key-value pair, which says whether the key is set or deleted.
 const SET: u8 = 0;
 const DELETED: u8 = 1;
 /// The maximum size of a delta. It must fit into one block, whose length field has 16 bits.

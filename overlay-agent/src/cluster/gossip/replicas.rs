@@ -1,4 +1,8 @@
 //! Local copies of the other hosts' gossip states, and the times of their heartbeats.
+//!
+//! The gossip library chitchat keeps one state (a set of key-value pairs) per agent process. It tells a host's
+//! processes apart by a random number, the generation. A state is complete when all pairs of its latest update have
+//! arrived. Only complete states are copied, so the agent never acts on half an update.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -14,14 +18,15 @@ use super::schedule::CHECK_INTERVAL;
 use crate::cluster::records::{ChangedEndpoints, Endpoints, HOST, HostRecord, Member, changed_endpoints, decode};
 use crate::networks::Vni;
 
-/// A host is not alive if no host has received a heartbeat from it for this time.
+/// A host counts as alive for this long after its last heartbeat has arrived, directly or relayed by other hosts.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
-/// A host is reported as unreachable after this time without a heartbeat. A busy host, or one whose agent is restarted,
-/// exceeds [`HEARTBEAT_TIMEOUT`] now and then.
+/// A host is reported as unreachable after this time without a heartbeat. It is longer than [`HEARTBEAT_TIMEOUT`], so
+/// that a busy host or a restarting agent causes no false alarm.
 pub(in crate::cluster) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a host must be alive without a break until its agent has certainly had the time to answer a request.
+/// How long a host must send heartbeats without a gap to count as steady. A steady agent has had time to answer a port
+/// test, so a missing answer means that the port is blocked.
 const STEADY_AFTER: Duration = Duration::from_secs(1);
-/// The last heartbeats of a process that has ended arrive within this time, because other hosts pass them on.
+/// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
 
 /// The last complete state of each host, even if the host is unreachable.
@@ -39,18 +44,19 @@ pub(in crate::cluster) struct Replicas {
 struct Replica {
     host: Member,
     source: Source,
-    /// Where the endpoints of each network were copied from.
+    /// For each network, the version of the gossip state from which the host's endpoints were last copied.
     endpoints: BTreeMap<Vni, Source>,
 }
 
-/// Identifies the state of a chitchat node from which a copy was made.
+/// Identifies the gossip state from which a copy was made: the agent process (`generation`) and its state's version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Source {
     generation: u64,
     version: u64,
 }
 
-/// A clock that stops while this process is stopped. Otherwise all other hosts would seem to be unreachable afterwards.
+/// A clock that does not advance while this process is suspended, for example by SIGSTOP. With a real clock, all
+/// heartbeats would look overdue when the process resumes, and all other hosts would seem unreachable.
 struct Clock {
     now: Duration,
     last: Instant,
@@ -71,7 +77,8 @@ struct Contact {
     first_heartbeat: Option<Duration>,
     /// When the current unbroken series of heartbeats began.
     alive_since: Option<Duration>,
-    /// The highest heartbeat of each process of the host's agent, by its generation.
+    /// The highest heartbeat counter from each agent process on the host. The key is the process's random generation
+    /// id.
     heartbeats: HashMap<u64, Heartbeat>,
     /// Whether [`Replicas::forget`] was called since the last heartbeat.
     forgotten: bool,
@@ -98,7 +105,7 @@ impl Replicas {
         Self { hosts: BTreeMap::new(), contacts: HashMap::new(), has_all_states: false, clock }
     }
 
-    /// Returns all hosts that are not forgotten. The list may include a previous process of this host.
+    /// Returns all hosts whose gossip state is stored here. The list may include this host's previous agent process.
     pub(in crate::cluster) fn hosts(&self) -> impl Iterator<Item = &Member> + Clone {
         self.hosts.values().map(|replica| &replica.host)
     }
@@ -136,8 +143,9 @@ impl Replicas {
         self.clock.now
     }
 
-    /// Whether heartbeats from `address` have kept arriving for longer than other hosts relay the heartbeats of an
-    /// ended process. If such a host has this host's id, it is a clone, and not this host at its previous address.
+    /// Whether an agent is really running at `address`: its heartbeats have kept arriving for too long to be late,
+    /// relayed heartbeats from an exited process. This tells a running clone with this host's id apart from this host's
+    /// own previous address.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)
@@ -278,8 +286,8 @@ impl Replicas {
 /// Updates the copy of a host's endpoints to its current `state`, and returns the endpoints that have changed.
 fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Option<Source>) -> ChangedEndpoints {
     let generation = state.chitchat_id().generation_id;
-    // Decode only the new entries, unless the agent was restarted, or chitchat has garbage-collected deletions since
-    // the previous copy.
+    // Usually only the entries that are newer than the previous copy need decoding. Decode all entries if the host's
+    // agent has restarted, or if chitchat has already discarded tombstones that the copy has not seen.
     let usable = previous.filter(|source| source.generation == generation && state.last_gc_version() <= source.version);
     let Some(Source { version, .. }) = usable else {
         let macs: BTreeSet<Mac> = entries(state).filter_map(|(key, _)| mac_of_key(key)).collect();

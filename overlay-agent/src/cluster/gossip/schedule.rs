@@ -1,4 +1,4 @@
-//! Decides when the cluster reads and writes its gossip state.
+//! The timers that decide when the agent reads the other hosts' gossip state, and when it sends its own changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a message with a new container address. It is short, because the container's packets get no
 /// answer until the other hosts know the address.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
-/// How long a container's change waits for the next plugins in the CNI chain, so that its names and ports are sent in
-/// one message.
+/// How long the agent waits before it advertises a changed container. Chained plugins add the container's names and
+/// ports in this time, so one message can carry both.
 pub(in crate::cluster) const CHAIN_TIME: Duration = Duration::from_millis(20);
 
 /// The timers for reading and writing the gossip state.
@@ -58,7 +58,7 @@ impl Schedule {
         }
     }
 
-    /// Waits until something may be due. Can be cancelled.
+    /// Waits for the next timer, or until `wake` is notified. Cancel safe.
     pub(in crate::cluster) async fn wait(&mut self) {
         if self.checked.is_some() {
             tokio::select! {
@@ -92,7 +92,8 @@ impl Schedule {
     }
 
     pub(in crate::cluster) fn begin_write_interval(&mut self) {
-        // After a new container's address, its names and ports follow soon, so allow the next write earlier.
+        // An urgent write announces a new container's address. The container's names and ports will follow in a moment,
+        // so shorten the pause before the next write.
         let interval = if std::mem::take(&mut self.is_urgent) { CHAIN_TIME } else { WRITE_INTERVAL };
         self.last_write = Instant::now();
         self.next_write = self.last_write + interval;

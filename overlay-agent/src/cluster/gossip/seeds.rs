@@ -116,7 +116,8 @@ async fn contact_seeds(
 async fn resolve(name: &str, own_address: SocketAddr) -> Option<SocketAddr> {
     let mut addresses = tokio::net::lookup_host((name, own_address.port())).await.ok()?;
     let address = addresses.find(|address| address.is_ipv4() == own_address.is_ipv4())?;
-    // On Debian, /etc/hosts maps the host's own name to 127.0.1.1.
+    // A name that resolves to a loopback address means this host: on Debian, /etc/hosts maps the host's own name to
+    // 127.0.1.1.
     let is_own_name = address.ip().is_loopback() && !own_address.ip().is_loopback();
     Some(if is_own_name { own_address } else { address })
 }

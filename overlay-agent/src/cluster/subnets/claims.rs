@@ -1,5 +1,6 @@
-//! The claims of this host on host subnets: a state machine without I/O, which gets the time and the other hosts as
-//! input.
+//! Manages this host's claims. A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from
+//! which only that host assigns addresses. The module is a state machine without I/O, whose inputs are the time and the
+//! other hosts' claims.
 //!
 //! A new claim is announced by gossip, and comes into use a second later. If two hosts have claimed the same host
 //! subnet, the earlier claim wins. If both claims are new, the lower host id wins. The loser takes the next free
@@ -24,7 +25,7 @@ use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
 
-/// How long the other hosts have to contradict a new claim.
+/// How long this host waits between announcing a host subnet and using it, so that competing reservations can arrive.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
 /// How often [`OwnClaim::used`] is updated, in seconds.
 const USED_INTERVAL: u64 = 3600;
@@ -33,11 +34,11 @@ const USED_INTERVAL: u64 = 3600;
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Claims {
     pub(in crate::cluster) networks: BTreeMap<Vni, OwnClaim>,
-    /// When the host subnets that are not in use yet were announced.
+    /// When each newly reserved host subnet was announced by gossip. The subnet may be used `CLAIM_TIME` later.
     announced: HashMap<(Vni, IpNet), Instant>,
 }
 
-/// What this host has claimed in a network.
+/// This host's reservation of host subnets in one network, with the time of last use from which it expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
@@ -63,7 +64,7 @@ struct Rank {
     address: SocketAddr,
 }
 
-/// The error that no host subnet of this subnet is free.
+/// The error that all per-host ranges (host subnets) in the contained subnet are taken.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
@@ -140,7 +141,8 @@ impl Claims {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
-            // A new claim takes a second, so it is made before the host subnets are full.
+            // Reserve a further host subnet as soon as only an eighth of the addresses is free. A reservation takes a
+            // second, so waiting until no address is left would delay an ADD.
             if size > 0 && free > size / 8 + usage.count_pending() {
                 continue;
             }
@@ -173,8 +175,8 @@ impl Claims {
         }
     }
 
-    /// Replaces the host subnets that belong to other hosts, and begins to use the new host subnets that no host has
-    /// contradicted.
+    /// Resolves conflicts over host subnets. If another host has the better claim to a subnet, this host picks a
+    /// replacement. A new subnet comes into use if no better claim has arrived within `CLAIM_TIME`.
     pub(in crate::cluster) fn settle(&mut self, competition: &Competition<'_>, now: Instant) -> Vec<Settled> {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
@@ -186,7 +188,8 @@ impl Claims {
                 let is_due = self.announced.get(&(vni, host_subnet)).is_some_and(|time| now - *time >= CLAIM_TIME);
 
                 if ahead > 0 {
-                    // Skip one free subnet for each better-ranked loser, so that the losers do not collide again.
+                    // Several hosts may lose the same subnet, and would collide again if all took the next free one. So
+                    // the second-ranked host takes the first free subnet, the third-ranked host the second, and so on.
                     let replacement = other_host_subnets(subnet, host_subnet)
                         .filter(|candidate| competition.is_free(claim, subnet, *candidate))
                         .nth(ahead - 1);
@@ -228,13 +231,15 @@ impl Claims {
         self.networks.remove(&vni).is_some()
     }
 
-    /// Redates the claims that are older than `unix_time` to that time, so that they lose against hosts that have taken
-    /// the same subnets meanwhile. Returns whether any claim was redated.
+    /// Moves the start time of this host's older subnet reservations forward to `unix_time`. The earlier reservation
+    /// wins a conflict, so hosts that took the same subnets before `unix_time` keep them. Returns whether any time has
+    /// changed.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
             if claim.subnets.values().flatten().any(|since| *since < unix_time) {
-                // Keep the order of the host subnets, because the oldest contains the gateway.
+                // Assign increasing times, so that the oldest host subnet stays the oldest: the gateway address is
+                // taken from it.
                 let in_use = claim.subnets_in_use().into_iter().zip(unix_time..);
                 claim.subnets.extend(in_use.map(|(subnet, since)| (subnet, Some(since))));
                 is_changed = true;
@@ -278,7 +283,8 @@ impl Claims {
         })
     }
 
-    /// Returns the host that began to use addresses of the `fixed` host subnet before this host did.
+    /// Returns another host that reserved addresses in `fixed` before this host did. `fixed` is an address range that
+    /// this host's configuration sets explicitly.
     pub(in crate::cluster) fn earlier_claimant<'a>(
         &self,
         vni: Vni,
@@ -318,8 +324,8 @@ impl Competition<'_> {
             && self.rival_ranks(claim.network.vni, subnet, host_subnet).next().is_none()
     }
 
-    /// Returns the start time for a new host subnet. It is later than the times of the claim's other host subnets,
-    /// because the oldest must remain the one with the gateway.
+    /// Returns the start time for a new host subnet. It is later than the start times of this host's other subnets,
+    /// because the gateway address is taken from the oldest subnet, and must not move.
     fn next_claim_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }

@@ -1,8 +1,10 @@
-//! Computes this host's range of ingress addresses. The host gives one such address to each remote container whose
-//! ports it publishes.
+//! Computes this host's range of ingress addresses.
 //!
-//! The ranges of two hosts must not overlap. So each range is derived from the number of the host's subnet, which is
-//! unique already.
+//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
+//! connections to that address, so that the replies return through the same host without SNAT.
+//!
+//! The ranges of two hosts must not overlap. Each host already has a unique host subnet (its part of the overlay's
+//! subnet), so the range is derived from that subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -21,8 +23,8 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
         return None;
     }
 
-    // All hosts must choose the same subnet. The subnet with the fewest host subnets leaves the most addresses per
-    // host.
+    // A network can have several subnets, and all hosts must derive their range from the same one. Take the subnet with
+    // the fewest host subnets: it needs the fewest bits to identify a host, which leaves the most for containers.
     let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
     let (bits, subnet) = divided.min().filter(|(bits, _)| *bits <= MAX_HOST_BITS)?;
@@ -34,7 +36,7 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | number << (32 - length)), length).ok()
 }
 
-/// Returns the last 32 bits of a host subnet's prefix as a number. For 10.94.7.0/24, its lowest byte is 7.
+/// Returns a subnet's network address without its host bits, truncated to 32 bits. 10.94.7.0/24 gives 0x0a5e07.
 fn number(subnet: IpNet) -> u32 {
     let address = match subnet.network() {
         IpAddr::V4(address) => address.to_bits().into(),

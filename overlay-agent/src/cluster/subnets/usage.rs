@@ -1,4 +1,5 @@
-//! Which addresses of a network are in use.
+//! Counts a network's used and free addresses, so that the agent knows when this host needs a further host subnet. A
+//! host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use crate::networks::LocalNetwork;
 pub(in crate::cluster) struct Usage<'a> {
     /// The network on this host, if it exists.
     pub(in crate::cluster) local: Option<&'a LocalNetwork>,
-    /// How many containers were admitted that the kernel does not show yet.
+    /// The number of ADDs in progress: the agent has accepted them, but their containers are not in the kernel yet.
     pub(in crate::cluster) admitted: usize,
     pub(in crate::cluster) cluster: ClusterAddresses<'a>,
 }
@@ -22,7 +23,8 @@ pub(in crate::cluster) struct Usage<'a> {
 pub(in crate::cluster) enum ClusterAddresses<'a> {
     /// In the index of all addresses in the network, which includes this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// In the endpoints of each host. Used when the view has no index, for example because of a duplicate address.
+    /// In each host's list of endpoints. This slower source is used while the network has no index of all addresses,
+    /// for example because two endpoints have the same address.
     Hosts(Vec<&'a Endpoints>),
 }
 
