@@ -1,4 +1,4 @@
-//! Lets the packets of pods pass chains of other programs that drop by default.
+//! Adds accept rules for the pods' subnets to other programs' firewall chains that drop forwarded packets by default.
 
 use ipnet::IpNet;
 use linux::Linux;
@@ -6,11 +6,12 @@ use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 
 use crate::device::{self, OWNER, VXLAN, WIREGUARD};
 
-/// The start of the tunnel's alias. The accepted subnets follow.
+/// The prefix of the tunnel device's link alias. The rest of the alias lists the subnets that have accept rules.
 const ALIAS_PREFIX: &str = "pods in ";
 /// The longest alias of a link: `IFALIASZ` without the final NUL.
 const MAX_ALIAS_BYTES: usize = 255;
-/// Accept rules are never made for subnets larger than these prefix lengths.
+/// The shortest prefix lengths to which `podCIDRs` are aggregated. A larger subnet would make the accept rules match
+/// too many unrelated addresses.
 const SHORTEST_IPV4_PREFIX: u8 = 8;
 const SHORTEST_IPV6_PREFIX: u8 = 32;
 
@@ -45,9 +46,11 @@ fn common_supernet(first: IpNet, second: IpNet) -> Option<IpNet> {
     Some(supernet)
 }
 
-/// Installs accept rules for exactly `subnets`, and returns the number of changes.
+/// Makes other programs' firewalls forward the packets of `subnets`, and deletes cnm's accept rules for any previous
+/// pod subnets. Returns 1 if the rules had to be written, and 0 otherwise.
 ///
-/// The tunnel's alias records the subnets, so that a later call notices outdated rules.
+/// The list of subnets is stored in the link alias (`ip link set … alias`) of the tunnel device. If a later call finds
+/// a different list there, it knows that the installed rules are for other subnets, and deletes them first.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
     let owner = Owner::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
@@ -68,8 +71,8 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     Ok(1)
 }
 
-/// Returns the subnet that the accept rules name for `pod_cidr`. `None` if the daemon has not created them since the
-/// boot.
+/// Returns the aggregated subnet that contains `pod_cidr` and has accept rules in other programs' firewalls. Returns
+/// `None` if `cnm-kubernetes` has not installed such rules since the node booted.
 pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {
     let kernel = &mut Linux::open(None)?;
     for name in [VXLAN, WIREGUARD] {

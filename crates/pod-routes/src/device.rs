@@ -1,4 +1,7 @@
-//! The tunnel device. It holds the node's gateway addresses, so that other nodes can ping a node that has no pods.
+//! Creates and configures the VXLAN or WireGuard device that carries pods' packets to other nodes.
+//!
+//! The device has the node's gateway addresses (the first address of each `podCIDR`), so that other nodes can ping this
+//! node even while it has no pods.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,9 +20,10 @@ use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
 use crate::node::Mode;
 
-/// The network name that marks the tunnel device and the accept rules as cnm's.
+/// The pseudo network name with which cnm labels the tunnel device and the accept rules, to find them again.
 ///
-/// It differs from the pod network's name, because the DEL of the last pod deletes what that network owns.
+/// It must differ from the pod network's name. Otherwise the last pod's DEL would delete the device and the rules, as
+/// it deletes everything that is labelled with the pod network.
 pub(crate) const OWNER: &str = "cluster-nodes";
 pub(crate) const VXLAN: &str = "vxpods";
 pub(crate) const WIREGUARD: &str = "wgpods";
@@ -98,7 +102,8 @@ pub(crate) fn delete(kernel: &mut Linux, name: &str) -> anyhow::Result<()> {
     apply(kernel, deletion.as_slice()).map(drop)
 }
 
-/// Makes all changes that the kernel accepts. Returns their number, or the first error.
+/// Applies `changes` in the host's namespace, and continues if one fails. Returns the first error, or else the number
+/// of changes.
 pub(crate) fn apply(kernel: &mut Linux, changes: &[Change]) -> anyhow::Result<usize> {
     kernel.apply(Netns::Host, changes).into_iter().collect::<Result<(), _>>()?;
     Ok(changes.len())

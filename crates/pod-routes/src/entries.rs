@@ -85,7 +85,7 @@ impl PodRoute {
     }
 }
 
-/// What the WireGuard device knows about another node.
+/// The settings of the WireGuard peer for another node.
 #[derive(Debug, PartialEq)]
 struct WireguardPeer {
     endpoint: Option<SocketAddr>,
@@ -98,7 +98,7 @@ pub(crate) struct Entries {
     routes: BTreeSet<PodRoute>,
     /// The MAC address for each node's gateway address.
     neighbours: BTreeMap<IpAddr, Mac>,
-    /// The node's address for the MAC address of each VXLAN device.
+    /// The FDB: maps the MAC address of each node's VXLAN device to that node's underlay address.
     fdb: BTreeMap<[u8; 6], IpAddr>,
     wireguard_peers: BTreeMap<PublicKey, WireguardPeer>,
     /// The elements of the nftables sets. `PodTable` reads and writes them.
@@ -134,7 +134,8 @@ impl Entries {
                 let endpoint = Some(SocketAddr::new(node_address, links.mode.port()));
                 let new_peer = WireguardPeer { endpoint, allowed_ips: BTreeSet::new() };
                 self.wireguard_peers.entry(key).or_insert(new_peer).allowed_ips.insert(subnet);
-                // If the WireGuard device is deleted, the packets must not take the default route unencrypted.
+                // If the WireGuard device is deleted, its routes disappear. This fallback route then keeps the packets
+                // from leaving unencrypted by the default route.
                 self.add_unreachable_route(subnet);
                 NextHop::Link(links.tunnel)
             }
@@ -175,7 +176,8 @@ impl Entries {
         Ok(entries)
     }
 
-    /// Changes the kernel from these entries to `new`, except in nftables sets. Returns the number of changes.
+    /// Applies the difference between `self`, the kernel's current entries, and `new`. The nftables sets are not
+    /// changed here. Returns the number of changes.
     pub(crate) fn replace(&self, kernel: &mut Linux, tunnel: u32, new: &Self) -> anyhow::Result<usize> {
         let peer_changes = self.plan_wireguard_changes(new);
         if !peer_changes.is_empty() {

@@ -1,4 +1,4 @@
-//! What the API says about a node.
+//! The fields of a Kubernetes Node object that cnm uses, including cnm's own annotation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ pub enum Mode {
     Direct,
     /// In a WireGuard tunnel.
     Wireguard,
-    /// In the overlay of 0.2.0, which is not routed.
+    /// In one `vxlan-overlay` network that bridges all pods, as cnm 0.2.0 set it up. This crate does not implement it.
     Overlay,
 }
 
@@ -29,7 +29,8 @@ impl fmt::Display for Mode {
     }
 }
 
-/// What a node advertises to the other nodes in an annotation. Older versions read it, so fields are only added.
+/// The content of cnm's Node annotation, from which the other nodes learn how to reach the node. Older versions of cnm
+/// parse it too, so never remove or rename a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertisement {

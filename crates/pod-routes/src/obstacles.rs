@@ -1,4 +1,5 @@
-//! Reports what keeps this node's packets from the pods of other nodes.
+//! Reports why this node cannot reach the pods of other nodes: conflicting addresses or modes, or other programs'
+//! routes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use system::message::and_more;
 use crate::entries::{NO_LINK, overrides_pod_route};
 use crate::peer::Peer;
 
-/// Reports the peers that cannot be reached: the first peer of each severity, with the number of further ones.
+/// Reports the unreachable nodes as one problem per severity. Each problem describes the first such node, and counts
+/// the others.
 pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for severity in [Severity::Critical, Severity::Error] {
@@ -37,7 +39,8 @@ pub(crate) fn overriding_routes(
     }
 
     let mut overriding = main_routes.iter().filter_map(|route| {
-        // Only the last podCIDR that starts at or before the route's destination can contain the destination.
+        // Find the podCIDR that may contain the route's destination. podCIDRs are disjoint, so the only candidate is
+        // the last one that starts at or before the destination.
         let (_, (pod_cidr, node)) = pod_cidrs_by_start.range(..=route.dst.network()).next_back()?;
         overrides_pod_route(route, *pod_cidr).then_some((route, node))
     });

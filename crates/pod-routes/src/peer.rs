@@ -16,7 +16,7 @@ use crate::node::{Advertisement, Mode, Node};
 pub enum Path {
     /// Through the tunnel.
     Tunnel,
-    /// Without a tunnel, by this address of a node on the same link.
+    /// Without a tunnel. The node is on the same link, and this address is the next hop.
     Direct(IpAddr),
     /// There is no path, because the addresses or modes of the two nodes conflict.
     Unreachable,
@@ -131,7 +131,8 @@ fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> O
     if is_compatible {
         return None;
     }
-    // A critical problem would make cnm's pod unready, and so stop a rolling update that changes the mode.
+    // Report an error, not a critical problem. Modes always differ during a rolling update that changes the mode. A
+    // critical problem would make cnm's pod unready, and Kubernetes would then halt that update.
     Some(Problem::error(
         format!("node {name} has the mode {}, and this node {local_mode}", remote.mode),
         "its pods are unreachable until cnm's pods on both nodes have the same MODE",

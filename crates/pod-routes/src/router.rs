@@ -33,7 +33,7 @@ pub struct Settings {
     pub unmasqueraded: Vec<IpNet>,
 }
 
-/// The routes of a node, in the network namespace of the calling thread.
+/// Maintains this node's tunnel device, routes and firewall rules, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Router {
     settings: Settings,
@@ -67,7 +67,7 @@ pub struct Wiring {
     summary: Summary,
 }
 
-/// What the firewall rules need to know of all peers.
+/// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
 #[derive(Debug, PartialEq)]
 struct Summary {
     /// The distinct netmasks of the `podCIDRs` that have direct routes.
@@ -183,7 +183,8 @@ impl Router {
         Ok(Update::Done)
     }
 
-    /// Compares the tunnel, all routes and all rules with the kernel, and corrects them. Returns what stays wrong.
+    /// Compares the tunnel, all routes and all rules with the kernel, and corrects them. Returns the problems that it
+    /// cannot correct.
     ///
     /// # Errors
     /// If this node cannot have pods, for example because it has no `podCIDR`.
@@ -205,7 +206,8 @@ impl Router {
         let wiring = self.plan_wiring(&local, &uplink, &tunnel, mtu)?;
         let mut entries = Entries::for_peers(wiring.links, wiring.peers.values());
         for subnet in &local.pod_cidrs {
-            // Without this route, packets to unused pod addresses would circle between this node and its router.
+            // Without an `unreachable` route, a packet to an unused local pod address would take the default route, and
+            // loop between this node and the upstream router.
             entries.add_unreachable_route(*subnet);
         }
 
@@ -276,7 +278,8 @@ impl Router {
         }
     }
 
-    /// Reports the unreachable peers. If no peer has an address in `tunnel_family`, this node is the one at fault.
+    /// Reports the unreachable nodes. If no other node has an address in `tunnel_family`, this node's own address is
+    /// probably wrong, so the problems become critical.
     fn report_peers(&self, wiring: &Wiring, tunnel_family: Family) -> Vec<Problem> {
         let mut problems = obstacles::unreachable_peers(&wiring.peers);
         let mut peer_addresses = wiring.peers.keys().flat_map(|name| &self.nodes[name].addresses);

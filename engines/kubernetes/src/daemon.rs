@@ -46,7 +46,7 @@ impl Daemon {
 
     fn signal(&self, signal: Signal) {
         if let Some(id) = self.child.as_ref().and_then(Child::id) {
-            // Ignore errors: `failure` reports a daemon that has ended.
+            // Ignore errors: kill(2) fails if the daemon has exited, and `Daemon::failure` reports that.
             let _ = kill(Pid::from_raw(id.cast_signed()), signal);
         }
     }
@@ -55,7 +55,7 @@ impl Daemon {
     pub async fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
         if let Some(mut child) = self.child.take() {
-            // Ignore errors: then there is no such process.
+            // Ignore errors: waiting fails only if the process is already gone.
             let _ = child.wait().await;
         }
     }
@@ -84,7 +84,8 @@ pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<Str
 pub struct LastFailure(pub Option<String>);
 
 impl LastFailure {
-    /// Logs a failure that differs from the previous one. Returns the value of a success.
+    /// Logs the error in `result`, unless the previous attempt had the same error. Returns the value if `result` is
+    /// `Ok`.
     pub fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
         let message = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(new) = &message

@@ -1,4 +1,5 @@
-//! The files of the daemon. `/run/pod` is the pod's own volume, which survives the restart of a container.
+//! The files that `cnm-kubernetes` writes, and the readiness and liveness probes that read them. `/run/pod` is the
+//! pod's own volume, which survives the restart of a container.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -12,15 +13,16 @@ use system::file::{Access, Durability};
 pub const AGENT: &str = "/run/pod/overlay-agent.toml";
 /// The next configuration of `overlay-agent`, while it is checked.
 pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
-/// The last valid value of the Secret.
+/// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
-/// The configuration that the network should have.
+/// The overlay's desired CNI configuration. The process `agent` writes it, and the process `network` installs it.
 pub const NETWORK: &str = "/run/pod/network.json";
 /// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";
 /// The pod network's CNI configuration. kubelet reports the node as ready when this file exists.
 pub const INSTALLED: &str = "/etc/cni/net.d/10-cnm.conflist";
-/// After this time without a report, the daemon counts as hung. It may wait 30 seconds for a lock.
+/// The liveness probe fails if the daemon has not touched its state file for this time. The limit exceeds 30 seconds,
+/// because a healthy daemon may wait that long for a lock.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 
 /// Reads the node's CNI configuration. `None` if the file is missing or broken.
@@ -34,7 +36,7 @@ pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
     File::open(STATE).and_then(|file| file.set_modified(SystemTime::now())).with_context(|| format!("touch {STATE}"))
 }
 
-/// The readiness probe. kubelet makes an Event of its error.
+/// The readiness probe. It fails with the reason why the node is not ready, which kubelet shows as a Kubernetes Event.
 pub fn check_ready() -> anyhow::Result<()> {
     let failure = read(STATE).context("the daemon has not started yet")?;
     ensure!(failure.is_empty(), failure);

@@ -6,8 +6,9 @@ use std::{fs, io};
 
 use anyhow::Context;
 
-/// The binaries of the image, with their names on the node. containerd calls `loopback` for each pod, and `cnm` removes
-/// the network after the manifest is deleted.
+/// Each binary in the image, with the names under which it is installed on the node. `loopback` is included because
+/// containerd calls it for each pod. `cnm` is included so that an operator can remove the network after deleting the
+/// DaemonSet.
 const BINARIES: [(&str, &[&str]); 2] = [
     ("cnm-plugins", &["bandwidth", "firewall", "host-local", "loopback", "portmap", "ptp", "vxlan-overlay"]),
     ("cnm", &["cnm"]),
@@ -19,11 +20,13 @@ const BINARIES: [(&str, &[&str]); 2] = [
 /// with `cnm install`: another DaemonSet's `cp` would write through a hard link, and replace all plugins at once.
 pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     let temporary = target.join(".cnm-copy");
-    // COMPAT(0.3.0): a killed installer leaves these two files as hard links to an installed plugin.
+    // COMPAT(0.3.0): if that release's installer was killed, these temporary files remain as hard links to an installed
+    // plugin. Delete them, because copying to a hard link would overwrite the plugin in place.
     system::file::remove(&temporary)?;
     system::file::remove(&target.join(".cnm-link"))?;
 
-    // A driver runs `host-local` in its own process only if both files have the same size and modification time.
+    // Give all copies the same modification time. A plugin recognises `host-local` as a copy of itself by its size and
+    // modification time, and then runs it in-process instead of starting a child process.
     let modified = SystemTime::now();
     for (binary, names) in BINARIES {
         for name in names {

@@ -2,7 +2,7 @@
 
 use pod_routes::{Advertisement, Node, Nodes};
 
-/// An event of the watch of nodes.
+/// An event from watching the Kubernetes Node objects.
 pub enum NodeEvent {
     /// The API has listed all nodes.
     All(Nodes),

@@ -1,4 +1,4 @@
-//! The settings of the manifest, which are environment variables.
+//! Parses the environment variables with which the DaemonSet's manifest configures the pod network.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,8 @@ use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
 use pod_routes::{Mode, Nodes, OverlaySettings};
 
-/// The most subnets without masquerading. Each has a rule, and all rules must fit into one transaction.
+/// The maximum number of subnets in `NO_MASQUERADE`. Each subnet needs a rule, and all rules must fit into one nftables
+/// transaction.
 const MAX_UNMASQUERADED: usize = 100;
 const IPV4_MIN_MTU: u16 = 68;
 

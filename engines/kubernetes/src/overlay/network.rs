@@ -47,7 +47,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
     }))
 }
 
-/// The range of host-local for a `podCIDR`. Its first address is the node's gateway.
+/// Returns the `host-local` address range for a `podCIDR`. The range's first address is the node's gateway.
 fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Result<Value> {
     let subnet = settings.subnets.iter().find(|subnet| subnet.contains(&pod_cidr)).with_context(|| {
         format!("{pod_cidr}, the podCIDR of node {node}, is not in POD_SUBNETS: correct the manifest")

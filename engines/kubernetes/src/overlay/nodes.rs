@@ -1,4 +1,6 @@
-//! The nodes of the API, which are the members of the agents' cluster.
+//! Derives the configuration of `overlay-agent` from the Kubernetes nodes, and recognises hosts whose node was deleted.
+//!
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,10 +9,12 @@ use anyhow::Context;
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// A node's seeds are this many nodes from the start of the list, and this many nodes after its own name.
+/// How many seeds (agents to contact first) are taken from each of two places in the sorted node list: from its start,
+/// and directly after this node.
 const SEEDS: usize = 3;
 
-/// The text of `overlay-agent.toml` for the node `name`. Its first line has the address.
+/// Returns the content of `overlay-agent.toml` for the node `name`. The node's address is on the first line, which the
+/// caller compares to detect an address change.
 ///
 /// # Errors
 /// If the node has no address yet.
@@ -18,7 +22,7 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     let address = nodes.get(name).and_then(|node| node.addresses.first());
     let address = *address.with_context(|| format!("node {name} has no InternalIP and no ExternalIP"))?;
 
-    // Strings and lists of JSON are valid in TOML.
+    // Quote the values as JSON, whose strings and arrays are also valid TOML.
     let seeds = json!(seeds(nodes, name, address));
     let name = json!(name);
     let key = json!(key.trim());
@@ -40,10 +44,11 @@ fn seeds(nodes: &Nodes, name: &str, own: IpAddr) -> Vec<IpAddr> {
     seeds
 }
 
-/// Whether a host that the agent remembers is no node any more, or has a `podCIDR` that its node has lost.
+/// Whether a host in the agent's list is stale: its Kubernetes node was deleted, or has another address or `podCIDR`.
 #[must_use]
 pub fn is_stale(nodes: &Nodes, host: &Host) -> bool {
-    // The agent appends the address to a name that two hosts have. Names of nodes have no spaces.
+    // The agent reports duplicate host names as `NAME (ADDRESS)`. Node names contain no spaces, so the first word is
+    // the node's name.
     let name = host.name.split(' ').next().unwrap_or_default();
     nodes.get(name).is_none_or(|node| {
         !node.addresses.contains(&host.address.ip())

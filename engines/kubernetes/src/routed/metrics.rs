@@ -65,7 +65,8 @@ pub fn serve(address: SocketAddr) -> anyhow::Result<Arc<Mutex<Metrics>>> {
 
 fn respond(mut client: TcpStream, text: &str) -> std::io::Result<()> {
     client.set_read_timeout(Some(Duration::from_secs(1)))?;
-    // The kernel resets a connection that is closed with unread data.
+    // Read the request although its content is ignored. Closing a socket with unread data sends a TCP reset, and the
+    // client could lose the response.
     let _ = client.read(&mut [0; 8192])?;
     client.write_all(monitoring::http::response("text/plain; version=0.0.4", text).as_bytes())
 }

@@ -1,4 +1,5 @@
-//! The work of a node with routed pods. [`RoutedNode`] does it in rounds, and `pod_routes` changes the kernel.
+//! Reconciles a node in the routed modes (`vxlan`, `direct` and `wireguard`). [`RoutedNode`] runs the periodic
+//! reconciliation, and the crate `pod_routes` changes the kernel.
 
 pub mod metrics;
 mod ping;

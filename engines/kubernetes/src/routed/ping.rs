@@ -43,7 +43,7 @@ pub(super) fn ping_all(
     Ok(replied)
 }
 
-/// Opens a raw ICMP socket. The type `UdpSocket` only lends its methods to send and receive datagrams.
+/// Opens a raw ICMP socket. It is wrapped in `UdpSocket`, whose `send_to` and `recv_from` also work on raw sockets.
 fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
     let socket = match source {
         IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,

@@ -1,4 +1,4 @@
-//! Keeps the running pods in step with the configuration, and frees the addresses of lost sandboxes.
+//! Applies a changed MTU to running pods, and frees the addresses of pods whose sandbox was deleted without DEL.
 
 use anyhow::Context;
 use ipnet::IpNet;
@@ -18,13 +18,14 @@ use super::saved_mtu::with_mtu;
 /// The pods of this node.
 #[derive(Default)]
 pub(crate) struct Pods {
-    /// The attachments that had no sandbox at the previous visit. They are freed only at the second visit, because
-    /// the runtime may be deleting them.
+    /// The attachments whose sandbox was missing at the previous call of `visit`. Their addresses are freed only if the
+    /// next call finds them again, because the runtime may be about to call DEL itself.
     unused: Vec<Attachment>,
 }
 
 impl Pods {
-    /// Corrects the MTU of each pod, and frees the addresses of lost sandboxes. Returns the problems that remain.
+    /// Corrects the MTU of each pod, and frees the addresses of pods whose sandbox is gone. Returns the remaining
+    /// problems.
     pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Vec<Problem>> {
         let runtime = Runtime::from_environment();
         let locator = Locator::default();
@@ -46,7 +47,8 @@ impl Pods {
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
-                // A link without cnm's mark may belong to another project's plugin, so it is left alone.
+                // Neither the link's name nor its alias shows that cnm created it. It may belong to another project's
+                // plugin, so leave it alone.
             } else if endpoint.netns_state != NetnsState::Exists {
                 hidden.push(format!("{pod} in {}", attachment.netns));
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
@@ -70,7 +72,8 @@ impl Pods {
     }
 }
 
-/// Changes the MTU of a running pod. Draining the node would not do that for the pods of a DaemonSet, which stay.
+/// Changes the MTU of a running pod in place. Waiting for pods to be recreated is not enough, because `kubectl drain`
+/// does not evict DaemonSet pods.
 fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
     let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
 

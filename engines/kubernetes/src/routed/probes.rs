@@ -2,6 +2,9 @@
 //!
 //! A ping from this node's gateway address to another node's gateway address takes the same path as pods' packets.
 //! Each round pings the next few nodes, and again every address that has not replied.
+//!
+//! A round is one iteration of the daemon's reconciliation loop. A node's gateway address is the first address of its
+//! `podCIDR`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +19,7 @@ use system::message::and_more;
 
 use super::ping::ping_all;
 
-/// How many nodes get their turn in one round.
+/// How many nodes are pinged in each reconciliation round. Successive rounds cycle through all nodes.
 const SAMPLE_SIZE: usize = 16;
 /// How many addresses that have not replied are pinged again in each round.
 const MAX_REPEATED_TARGETS: usize = 64;
@@ -38,10 +41,10 @@ enum Transport {
     DirectRoute,
 }
 
-/// What the previous rounds of pings have found.
+/// The state of the reachability check: which nodes to ping next, and which nodes have missed pings.
 #[derive(Debug, Default)]
 pub(crate) struct Probes {
-    /// The last node of the previous sample. The next sample starts after this name.
+    /// The name of the last node in the previous batch of pings. The next batch starts after this name.
     cursor: String,
     /// For each target that has missed its last ping, the number of rounds without a reply.
     misses: BTreeMap<ProbeTarget, u8>,
@@ -79,7 +82,7 @@ impl Probes {
         self.misses.iter().filter(|(_, misses)| **misses >= MISSES).map(|(target, _)| target)
     }
 
-    /// Returns the targets of the next nodes in the order of their names. The first node follows the last node.
+    /// Returns the addresses to ping on the next `SAMPLE_SIZE` nodes. Nodes are taken round-robin, sorted by name.
     fn next_sample(&mut self, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
         let after_cursor = wiring.peers.range::<String, _>((Excluded(&self.cursor), Unbounded));
         let ring = after_cursor.chain(&wiring.peers).take(wiring.peers.len());
@@ -131,7 +134,7 @@ impl Probes {
     }
 }
 
-/// Returns the gateway addresses of the node `name` that must reply. A node that is not ready has none.
+/// Returns the gateway addresses to ping on the node `name`. A node that is not `Ready` is not pinged.
 fn targets_of(name: &str, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
     let Some(peer) = wiring.peers.get(name) else { return Vec::new() };
     if !nodes.get(name).is_some_and(|node| node.is_ready) {
@@ -152,7 +155,8 @@ fn targets_of(name: &str, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
     targets
 }
 
-/// Blames this node only if most pinged nodes have not replied. One broken node must not make all other nodes unready.
+/// Returns the severity of unanswered pings. They are critical, which makes cnm's pod unready, only if most pinged
+/// nodes have not replied. Otherwise one broken node would make cnm's pods on all other nodes unready.
 fn severity(pinged: &[&ProbeTarget], replied: &BTreeSet<IpAddr>) -> Severity {
     let replies = pinged.iter().filter(|target| replied.contains(&target.gateway)).count();
     if replies * 2 < pinged.len() { Severity::Critical } else { Severity::Error }

@@ -1,5 +1,5 @@
-//! One round of a node with routed pods: correct the routes, write the CNI configuration, ping other nodes, and
-//! advertise this node.
+//! One iteration ("round") of a routed node's reconciliation loop: correct the routes, write the CNI configuration,
+//! ping other nodes, and update this node's annotation.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -20,14 +20,15 @@ use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::overlay::settings_of;
 use crate::settings::Settings;
 
-/// The pause between two visits of the pods.
+/// How often the pods are checked for a wrong MTU or a deleted sandbox.
 const PODS_INTERVAL: Duration = Duration::from_secs(10);
-/// After comparing all routes with the kernel, the daemon pauses this many times as long as the comparison took.
+/// The interval between two full comparisons of the routes, as a multiple of the last comparison's duration. The factor
+/// 200 limits the comparisons to 0.5 % of the time.
 const ROUTES_PAUSE_FACTOR: u32 = 200;
 /// The longest pause between two comparisons of all routes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
 
-/// The last result of a step that is too costly for every round.
+/// The cached result and the next due time of a check that is too expensive to run in every reconciliation round.
 struct PeriodicStep {
     problems: Vec<Problem>,
     due: Instant,
@@ -47,7 +48,7 @@ pub struct RoutedNode {
     has_nodes: bool,
     /// Whether a round has written the node's CNI configuration.
     has_network: bool,
-    /// The error of the watch of nodes, if its last event was an error.
+    /// The error from watching the Kubernetes nodes. The next successful event clears it.
     api_error: Option<String>,
     route_comparison: PeriodicStep,
     pods: Pods,
@@ -71,7 +72,7 @@ impl RoutedNode {
         })
     }
 
-    /// Applies an event of the watch of nodes. After [`Update::NeedsFullSync`], a round must follow soon.
+    /// Applies a change of the Kubernetes nodes. If the result is [`Update::NeedsFullSync`], call `run_round` soon.
     pub fn handle(&mut self, event: anyhow::Result<NodeEvent>) -> Update {
         self.api_error = event.as_ref().err().map(ToString::to_string);
         match event {
@@ -90,7 +91,7 @@ impl RoutedNode {
         }
     }
 
-    /// Runs one round, and returns the node's problems. `patch_node` writes a change of this node to the API.
+    /// Reconciles the node once, and returns its problems. `patch_node` patches this node's object in the API.
     pub async fn run_round(
         &mut self,
         patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
@@ -112,7 +113,8 @@ impl RoutedNode {
                 Err(error) => problems.push(critical(&error)),
             }
         } else {
-            // Other nodes cannot reply before they see this node's annotation, so pinging would only delay writing it.
+            // Skip the pings until this node's annotation is written. Other nodes create their routes to this node from
+            // the annotation, so the pings would only time out and delay the patch below.
             problems.push(Problem::critical("the other nodes do not know this node's mode yet", ""));
         }
 
@@ -132,7 +134,8 @@ impl RoutedNode {
             log::warn("removed the overlay; its pods have no network until they are deleted");
         }
         if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
-            // No new pod may get an address of the previous podCIDR, which Kubernetes can give to another node.
+            // This node was deleted or has no podCIDR. Delete the CNI configuration, so that no new pod gets an address
+            // from the previous podCIDR, which Kubernetes may give to another node.
             files::remove(files::INSTALLED)?;
         }
 

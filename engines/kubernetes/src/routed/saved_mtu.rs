@@ -6,7 +6,8 @@ use serde_json::Value;
 /// `ptp` lists the two ends of its veth pair first in a result.
 const VETH_ENDS: usize = 2;
 
-/// Returns the attachment with another MTU. `None` if it has that MTU, or if `ptp` has not connected the pod.
+/// Returns a copy of the attachment whose saved configuration and result have the MTU `mtu`. Returns `None` if the MTU
+/// is already correct, or if the pod's plugin is not `ptp`.
 pub(super) fn with_mtu(attachment: &Attachment, mtu: u32) -> serde_json::Result<Option<Attachment>> {
     let mut config: Value = serde_json::from_slice(&attachment.config)?;
     let Some(plugin) = config.pointer_mut("/plugins/0") else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! Follows the nodes of the API, and patches this node's object.
+//! Watches the Node objects in the Kubernetes API, and patches this node's object.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -18,9 +18,10 @@ use serde_json::json;
 
 /// The name of the annotation that holds a node's [`pod_routes::Advertisement`].
 const ANNOTATION: &str = "cnm.dev/pod-network";
-/// How many nodes one request lists. It limits the memory for complete Node objects.
+/// The page size for listing nodes. Node objects are large, so small pages limit the memory usage.
 const PAGE_SIZE: u32 = 50;
-/// The seconds after which a watch is renewed. A connection that is silent for longer is broken.
+/// The timeout of a watch request, in seconds. The API server ends the request after this time, so a connection that
+/// stays silent for longer must be broken.
 const WATCH_SECONDS: u32 = 50;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -1,4 +1,4 @@
-//! The container of the DaemonSet in `deploy/kubernetes`, and its probes.
+//! `cnm-kubernetes`: the entry point of the DaemonSet in `deploy/kubernetes`, and its readiness and liveness probes.
 
 #![forbid(unsafe_code)]
 
@@ -21,7 +21,8 @@ use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
 const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive";
-/// The locks that the manifest mounts, because the plugins of the node take them, too.
+/// The lock files that the manifest mounts from the node, so that this pod and the node's CNI plugins take the same
+/// locks.
 const LOCKS: [&str; 3] = [HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS];
 
 #[tokio::main(flavor = "current_thread")]
@@ -46,7 +47,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // COMPAT(0.2.0): its manifest has two containers, which run these two commands.
+        // COMPAT(0.2.0): the manifest of that release has two containers, which run `agent` and `network`.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;
@@ -81,7 +82,8 @@ fn prepare() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets the plugins write the sysctls of links. The runtime mounts all of `/proc/sys` read-only; the rest stays so.
+/// Remounts `/proc/sys/net` as writable, so that the plugins can set the sysctls of links. The runtime mounts
+/// `/proc/sys` read-only, and all other sysctls stay read-only.
 fn make_network_sysctls_writable() -> nix::Result<()> {
     const PATH: &str = "/proc/sys/net";
     let writable = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;

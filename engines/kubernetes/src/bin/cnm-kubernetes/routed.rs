@@ -1,4 +1,5 @@
-//! The main loop on a node with routed pods. While the loop does not run, pods still start and stay reachable.
+//! The reconciliation loop for the routed modes (`vxlan`, `direct` and `wireguard`). One iteration is called a round.
+//! Pods still start and stay reachable while the loop is not running.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -18,12 +19,12 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::api;
 
-/// The pause between two rounds.
+/// The pause between two iterations (rounds) of the reconciliation loop.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a round waits after the change of a node, so that it also covers the changes that follow at once.
+/// How long reconciliation is delayed after a node has changed, so that one pass handles a burst of changes.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
 
-/// Follows the nodes of the API and runs rounds, until SIGTERM.
+/// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Signal) -> anyhow::Result<()> {
     let metrics =
         metrics::serve(settings.metrics).inspect_err(|error| log::warn(format!("{error:#}"))).unwrap_or_default();
@@ -56,7 +57,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
 
         let address = node.address();
         if previous_address.is_some() && address != previous_address {
-            // The watch's TCP connection may use the node's old address, and would hang until its timeout.
+            // This node's address has changed, so restart the watch. Its TCP connection may use the old address, and
+            // would hang until its timeout.
             events = api::watch_nodes(client, None);
         }
         previous_address = address;
@@ -69,7 +71,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     Ok(())
 }
 
-/// Passes the problems of each round to kubelet's probes and to `cnm status`, and logs what has changed.
+/// Publishes the node's current problems for the readiness probe and for `cnm status`, and logs new problems.
 #[derive(Default)]
 struct Reporter {
     logged_problems: Vec<Problem>,

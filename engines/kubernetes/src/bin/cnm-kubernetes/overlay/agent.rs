@@ -1,4 +1,4 @@
-//! Runs `overlay-agent` with the members and the key of the API.
+//! Runs `overlay-agent`, and generates its configuration from the Kubernetes nodes and the Secret with the cluster key.
 
 use anyhow::{Context, bail};
 use caps::{CapSet, Capability};
@@ -26,7 +26,8 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
 
     let mut agent = Daemon::new(COMMAND);
     if files::read(files::AGENT).is_some() {
-        // The container was restarted, and the API may be down.
+        // The configuration exists, so this container was restarted. Start the agent without waiting for the API
+        // server, which may be down.
         agent.start()?;
     } else {
         log::info("waiting for the nodes and the Secret of the API");
@@ -46,7 +47,8 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps only `NET_ADMIN` and `NET_RAW`: `overlay-agent` parses packets, so it must not be able to enter namespaces.
+/// Drops all capabilities except `NET_ADMIN` and `NET_RAW`. `overlay-agent` parses untrusted packets, and an attacker
+/// who exploits it must not be able to enter other namespaces.
 fn drop_capabilities() -> anyhow::Result<()> {
     nix::sys::prctl::set_no_new_privs()?;
     let mut kept = caps::read(None, CapSet::Permitted)?;
@@ -60,7 +62,8 @@ fn drop_capabilities() -> anyhow::Result<()> {
 async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) -> anyhow::Result<()> {
     let Objects { nodes: Some(nodes), key: Some(key) } = objects else { return Ok(()) };
     let Some(node) = nodes.get(&settings.node) else {
-        // The other nodes forget a deleted node only after its agent has stopped.
+        // This node was deleted from Kubernetes. Stop its agent, because the other nodes cannot remove a host from the
+        // overlay while that host's agent runs.
         agent.stop().await;
         files::remove(files::AGENT)?;
         bail!("node {} is deleted, so overlay-agent is stopped", settings.node);
@@ -71,7 +74,8 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     let new = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
     let old = files::read(files::AGENT).unwrap_or_default();
     if old != new {
-        // Check the key first: an invalid key would end the agent and this container, which follows the Secret.
+        // Validate the new configuration before using it. With an invalid key, the agent would exit and end this
+        // container, and then nothing would watch the Secret for a corrected key.
         files::write(files::UNCHECKED_AGENT, &new, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT]).await;
         checked.context("the key in the Secret is not used, because it is invalid")?;
@@ -81,7 +85,8 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
     files::write(files::NETWORK, &format!("{network:#}\n"), Access::Private)?;
 
     if old.lines().next() != new.lines().next() {
-        // The first line is the node's address, which the agent reads only at its start.
+        // The configuration's first line, the node's address, has changed. The agent reads its address only at startup,
+        // so restart it instead of reloading it.
         agent.stop().await;
     } else if old != new {
         agent.reload().await;

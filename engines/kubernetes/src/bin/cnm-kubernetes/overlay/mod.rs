@@ -1,5 +1,8 @@
-//! The overlay of 0.2.0. The process `agent` talks to the API and to other nodes. `network` can enter network
-//! namespaces, and reads the configuration that `agent` leaves in a file.
+//! Runs the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
+//!
+//! Two processes separate the privileges. The process `agent` talks to the Kubernetes API and to other nodes, and
+//! writes the CNI configuration to a file. The process `network` installs that configuration, and is the only one that
+//! may enter network namespaces.
 
 pub(crate) mod agent;
 pub(crate) mod network;
@@ -23,10 +26,12 @@ use tokio::time::{sleep, timeout};
 use crate::api;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// How long the API may need to list all nodes. The daemon must report to its liveness probe in time.
+/// The timeout for listing all nodes. The daemon cannot signal that it is alive while it waits, so a longer wait would
+/// fail its liveness probe.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Returns the overlay's settings, or `None` if this node's pods are routed. Only a new node has to ask the API.
+/// Decides whether this node uses the mode `overlay`. Returns the overlay's settings, or `None` for a routed mode. The
+/// Kubernetes API is asked only if the manifest and the installed CNI configuration leave the answer open.
 pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
@@ -90,7 +95,7 @@ async fn advertise(client: Client, name: String, advertisement: Advertisement) {
         let node = match event {
             Ok(NodeEvent::All(mut nodes)) => nodes.remove(&name),
             Ok(NodeEvent::One(_, node)) => node,
-            // The process `agent` logs errors of the API.
+            // Ignore the error: the process `agent` also watches the nodes, and logs API errors.
             Err(_) => None,
         };
         if let Some(node) = node

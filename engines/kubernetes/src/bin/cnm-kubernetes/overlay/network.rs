@@ -1,4 +1,4 @@
-//! Gives the node the overlay, and runs `cnm repair --watch`.
+//! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -25,7 +25,8 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut failure = LastFailure::default();
     loop {
         let wanted = files::read(files::NETWORK);
-        // Without the agent, no pod can start.
+        // Pods cannot start without `overlay-agent`, so install the configuration only when the agent's socket accepts
+        // connections.
         let has_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
         if has_agent
             && wanted != applied
@@ -51,7 +52,7 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs a configuration, and creates the links and rules of a node without pods.
+/// Installs a CNI configuration, and creates the overlay's links and rules even if the node has no pod yet.
 async fn apply(wanted: &str) -> anyhow::Result<()> {
     if let Some(installed) = files::installed()
         && !is_compatible(&installed, &serde_json::from_str(wanted)?)

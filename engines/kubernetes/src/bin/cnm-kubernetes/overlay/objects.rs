@@ -1,4 +1,5 @@
-//! Follows the nodes and the Secret with the key. While the API is down, the last values stay.
+//! Watches the Kubernetes nodes, and the Secret with the cluster key of `overlay-agent`. While the API server is down,
+//! the last received values stay in use.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -47,7 +48,7 @@ pub(crate) fn follow(client: Client) -> watch::Receiver<Objects> {
 async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     let mut events = api::watch_nodes(&client, None);
     let mut failure = LastFailure::default();
-    // Keep only the fields that the agent needs, so that the frequent changes of other fields wake nobody.
+    // Keep only the fields that the agent needs, so that changes of other fields do not trigger a reconfiguration.
     let reduce = |Node { addresses, pod_cidrs, .. }| Node { addresses, pod_cidrs, ..Node::default() };
     while let Some(event) = events.next().await {
         let Some(event) = failure.report(event) else { continue };
@@ -70,7 +71,8 @@ pub(crate) async fn has_key(client: &Client) -> anyhow::Result<bool> {
     let parameters = ListParams::default().fields(&format!("metadata.name={SECRET}"));
     match Api::<core::Secret>::default_namespaced(client.clone()).list(&parameters).await {
         Ok(secrets) => Ok(secrets.iter().any(|secret| key_of(secret).is_some())),
-        // The operator of a routed cluster may have removed the Role that allows reading the Secret.
+        // Treat "forbidden" as "no key". Only the mode `overlay` needs the Secret, so in other modes the operator may
+        // have deleted the Role that allows reading it.
         Err(kube::Error::Api(status)) if status.code == HTTP_FORBIDDEN => Ok(false),
         Err(error) => Err(anyhow::anyhow!("the API does not answer: {error}")),
     }

@@ -1,4 +1,6 @@
 //! Makes `overlay-agent` forget the hosts of deleted nodes, because Kubernetes gives their `podCIDR` to other nodes.
+//!
+//! A stale host is a host that the agent still lists, although no Kubernetes node matches it any more.
 
 use std::time::Duration;
 
@@ -16,14 +18,17 @@ use tokio::time::{Instant, timeout};
 
 use super::objects::Objects;
 
-/// The pause between two comparisons of hosts and nodes while a stale host is left, or may still appear.
+/// The pause between two searches for deleted nodes in the agent's host list, while a removal is pending or the nodes
+/// have changed recently.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between two comparisons while no host is stale. Each comparison makes the agent ping all hosts.
+/// The pause between two searches for deleted nodes while no removal is pending. It is long, because each search
+/// requests the agent's status, which pings all hosts.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
-/// How long a stale host may appear after a change: a new agent first asks its peers for the hosts that are down.
+/// How long the search for deleted nodes stays frequent after a start or a change. A newly started agent learns of
+/// stopped hosts from its peers, so a deleted node can appear in its list with a delay.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
-/// Compares the agent's hosts with the nodes after each change, and regularly.
+/// Removes deleted nodes from the agent's host list, whenever the Kubernetes nodes change and also periodically.
 pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
     let mut settled = Instant::now() + SETTLING_TIME;
     loop {
@@ -42,7 +47,8 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
     }
 }
 
-/// Removes the stale hosts. Returns whether none is left: a host stays as long as its agent runs.
+/// Asks the agent to remove the hosts that match no Kubernetes node. Returns `true` if all were removed. A host cannot
+/// be removed while its own agent is still running.
 ///
 /// # Errors
 /// If the agent does not run.
