@@ -32,7 +32,8 @@ const MAX_REQUEST: u64 = 1024;
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often to check whether network namespaces without a visible mount still have a process.
+/// How often to check whether a sandbox still has a process. This detects deleted sandboxes whose mount the resolver
+/// cannot see, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
@@ -43,8 +44,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
-    // Read the files only after creating the socket. A plugin that finds no socket sends no request, and relies on this
-    // scan.
+    // Create the control socket before reading the files. A plugin that finds no socket cannot report its change, so in
+    // the opposite order a change between the two steps would be missed.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(error);
     }
@@ -64,7 +65,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             }
         };
         let Ok((stream, _)) = accepted else {
-            // The process is out of file descriptors. The DNS sockets that are already open keep working.
+            // accept(2) usually fails because the process is out of file descriptors. Retry instead of exiting, because
+            // the open DNS sockets keep working.
             sleep(PAUSE).await;
             continue;
         };

@@ -24,7 +24,7 @@ const NEXT_SERVER: Duration = Duration::from_secs(1);
 /// earlier server may belong to a VPN, and know more names. Docker waits equally long.
 const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
 /// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
-/// The server may have failed only for another name.
+/// The unresponsive server may have timed out only for one name, and still answer this query.
 const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
@@ -33,7 +33,8 @@ pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 /// How an upstream server has responded to earlier queries.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// When the first query since the server's last response was sent. `None` if no query was sent since then.
+    /// When the oldest query after the server's last response was sent, which is when the server became unresponsive.
+    /// `None` if no query was sent after that response.
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
@@ -66,7 +67,7 @@ struct Pending {
 /// An NXDOMAIN or error response, which the client gets only if no other server has a better response.
 struct Fallback {
     response: Vec<u8>,
-    /// Servers with a lower rank than this are still waited for.
+    /// The response is held back while servers before this position in the upstream list may still respond.
     rank: usize,
 }
 
@@ -152,7 +153,7 @@ impl Pending {
         Self { attempt, sent, silent_since }
     }
 
-    /// Returns until when this server is waited for, if another server has only sent NXDOMAIN or an error.
+    /// Returns the time at which to stop waiting for this server, and to use another server's NXDOMAIN or error.
     fn fallback_deadline(&self) -> Instant {
         (self.silent_since + PREFERRED_SERVER_WAIT).max(self.sent + MIN_PREFERRED_SERVER_WAIT)
     }

@@ -1,4 +1,4 @@
-//! The sockets at the gateways: the host's addresses in the networks.
+//! The resolver's sockets on the gateway addresses, which are the host's own addresses in the container networks.
 //!
 //! These sockets serve the host itself, and containers whose queries miss the sockets in their sandbox: Kata
 //! Containers' virtual machines, containers of earlier releases, and containers that use another host's gateway as
@@ -54,8 +54,8 @@ impl Gateways {
         self.listeners.is_empty()
     }
 
-    /// Listens on the gateways of the networks with the file names `names`, and on no others. A failure is only logged,
-    /// because most containers do not need these sockets.
+    /// Listens on the gateway addresses of the networks `names`, and closes the sockets on all other gateways. A
+    /// failure is only logged, because most containers use the sockets in their own sandbox.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut wanted = NetworksByGateway::new();
         let mut clients = GatewayClients::new();

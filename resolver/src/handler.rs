@@ -127,8 +127,8 @@ impl Handler {
             Err(Invalid::NoQuery) => return Reply::Nothing,
             Err(Invalid::Rejected(response)) => return Reply::Response(response),
         };
-        // A query that the resolver has forwarded to itself must not loop, and must not resolve the names of another
-        // network.
+        // This query comes from the resolver itself, because an upstream server is one of its own addresses. Handling
+        // it normally could loop, or reveal another network's container names to the original client.
         if self.upstream.has_sent(&query, peer) {
             return self.reply_to_own_query(query, &networks);
         }
@@ -152,9 +152,9 @@ impl Handler {
 
     /// Handles a query that this process has forwarded to itself.
     ///
-    /// Many configurations name the gateway as their DNS server, although only this resolver listens on it. Such a
-    /// query goes to the host's upstream servers, except for the host's own non-loopback addresses, which could loop
-    /// again.
+    /// This happens because many configurations name the gateway as their upstream server, where only this resolver
+    /// listens. The query is then forwarded to the servers in the host's `resolv.conf`. The host's own non-loopback
+    /// addresses are skipped, because they could lead back to this resolver again.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
@@ -194,8 +194,9 @@ impl Handler {
         for (rank, server) in servers.into_iter().enumerate() {
             let attempt =
                 |origin, health| Attempt { rank, exchange: self.upstream.exchange(query, server, origin), health };
-            // Query a server on this host from the host's namespace: a macvlan container cannot reach its host, and the
-            // sandbox redirects queries for a gateway back to this resolver.
+            // If the upstream server runs on this host, query it from the host's namespace. From the sandbox, the query
+            // could fail: a macvlan container cannot reach its host, and queries to a gateway address are redirected
+            // back to this resolver.
             let is_gateway = with_servers.is_some_and(|network| network.servers.contains(&server.ip()));
             let is_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
             if with_servers.is_some() && self.place == SocketLocation::Sandbox && !is_host() {
@@ -219,8 +220,8 @@ impl Forwarding {
     /// Queries the upstream servers, and returns the response for the client.
     pub(crate) async fn response(self) -> Vec<u8> {
         match forward(self.attempts).await {
-            // Hide NXDOMAIN for a container's name: the client would conclude that the name has no addresses either
-            // (RFC 8020).
+            // The name belongs to a container, and only a record type such as MX was forwarded. Turn NXDOMAIN into an
+            // empty response, or the client would conclude that the name has no A records either (RFC 8020).
             Some(response) if self.name_exists && Rcode::of(&response) == Rcode::NXDOMAIN => {
                 self.query.response(Rcode::NOERROR, &[])
             }

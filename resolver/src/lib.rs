@@ -95,8 +95,8 @@ fn println_or_ignore(line: &str) {
 
 fn run() -> io::Result<()> {
     let mut descriptors = system::process::take_inherited_descriptors();
-    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. Root in a user namespace
-    // cannot exceed the hard limit.
+    // Raise `RLIMIT_NOFILE`: each sandbox needs four sockets, and the usual limit is 1,024. Fall back to the current
+    // hard limit, which root in a user namespace cannot raise.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES)
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit))?;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-/// Identifies a client: the source address at a gateway, or `None` in a sandbox. A whole sandbox counts as one client,
-/// because its processes can send from any address.
+/// Identifies a client for the limits. On a gateway's socket, it is the query's source address. On a sandbox's socket,
+/// it is `None`: the whole sandbox is one client, because it could evade the limits by varying its source address.
 pub(crate) type Client = Option<IpAddr>;
 
-/// How many permits each client may have.
+/// Counts each client's concurrent queries or connections, and limits them to `max`.
 #[derive(Debug)]
 pub(crate) struct Limit {
     max: usize,

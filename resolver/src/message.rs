@@ -16,7 +16,7 @@ const MAX_LABEL: u8 = 63;
 const PLAIN_UDP: u16 = 512;
 /// The maximum size of a UDP response with EDNS. This size avoids IP fragmentation.
 const LONG_UDP: u16 = 1232;
-/// The length of a record before its data: name (a pointer to the question), type, class, time to live, length.
+/// The length of a resource record without its RDATA: a compressed name, the type, the class, the TTL and RDLENGTH.
 const RECORD: usize = 12;
 /// The length of an OPT record without options.
 const OPT_RECORD: usize = 11;
@@ -185,8 +185,8 @@ impl Query {
         }
     }
 
-    /// Returns how many addresses are worth collecting. The number is slightly more than fit into the response, so that
-    /// a longer list still sets the TC bit.
+    /// Returns the maximum number of addresses to collect for the response. The limit is slightly more than the
+    /// response can hold, so that an overlong list still overflows and sets the TC (truncated) bit.
     pub(crate) fn address_limit(&self) -> usize {
         self.max_response() / (RECORD + 4)
     }
@@ -247,7 +247,8 @@ impl Query {
 fn has_plausible_counts(message: &[u8], flags: u16) -> bool {
     let [questions, answers, authorities, additionals] =
         [QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT].map(|at| read_u16(message, at).unwrap_or(0));
-    // A zone transfer has a SOA record, and any query may have OPT and TSIG. Updates have more records.
+    // A standard query has at most one authority record (the SOA in an IXFR request) and two additional records (OPT
+    // and TSIG). Other opcodes, such as dynamic updates, may have more records.
     let has_few_records = answers == 0 && authorities <= 1 && additionals <= 2;
     message.len() <= MAX_QUERY && questions == 1 && (has_few_records || flags & OPCODE != 0)
 }
@@ -272,7 +273,7 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
             name.pop();
             return Some((name, at));
         }
-        // A dot inside a label must not look like the end of the label.
+        // Replace a dot inside a label with `?`, so that it cannot be mistaken for a label separator.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'.';
         name.extend(label.iter().map(|&byte| if is_plain(byte) { byte.to_ascii_lowercase().into() } else { '?' }));
         name.push('.');

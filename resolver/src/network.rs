@@ -27,8 +27,8 @@ pub(crate) struct NetworkIndex {
     pub(crate) forward: Vec<IpAddr>,
     /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
     names: HashMap<String, Vec<Address>>,
-    /// The index for reverse lookups: the location and the PTR name of each container with an address, the nearest
-    /// first.
+    /// The index for reverse lookups: maps an IP address to the location and PTR name of its container. If several
+    /// containers have the address, the nearest comes first.
     reverse: HashMap<IpAddr, Vec<(Location, Option<String>)>>,
 }
 
@@ -48,7 +48,8 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    /// Whether `farther`, which must not sort before this location, counts as equally near.
+    /// Whether `farther` is about as near as this location. The caller must pass the more distant location as
+    /// `farther`.
     pub(crate) fn is_as_near_as(self, farther: Self) -> bool {
         match (self, farther) {
             (Self::OtherHost(near), Self::OtherHost(far)) => far.saturating_sub(near) <= SAME_DISTANCE,
@@ -98,15 +99,16 @@ impl NetworkIndex {
 
     /// Returns the addresses for `NAME`, `NAME.NETWORK` or `tasks.NAME`, or `None` if no container has the name.
     ///
-    /// Swarm's form `tasks.NAME` lets Docker containers find the containers on all hosts. For a plain name that exists
-    /// on its own host, Docker's DNS server responds without forwarding the query.
+    /// Docker containers need Swarm's form `tasks.NAME` to find the containers on all hosts. If a local container has
+    /// the plain `NAME`, Docker's embedded DNS server answers itself, with only the local addresses.
     pub(crate) fn resolve(&self, name: &str) -> Option<&[Address]> {
         if let Some(addresses) = self.resolve_container(name) {
             return Some(addresses);
         }
 
         let service = name.strip_prefix("tasks.")?;
-        // Subdomains of an alias like `example.com` are left to the upstream servers.
+        // If a container has an alias like `example.com`, then `tasks.example.com` may be a real public name. Leave it
+        // to the upstream servers.
         if self.is_public_alias(service) { None } else { self.resolve_container(service) }
     }
 

@@ -18,7 +18,8 @@ use crate::network::NetworkIndex;
 
 /// Two changes of a file within this time can get the same modification time.
 const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
-/// The pause after a refresh is this multiple of its duration, so that refreshing takes at most 4 % of the time.
+/// After checking a network's files, the resolver uses its cache for this many times as long as the check took. So the
+/// checks take at most 4 % of the time.
 const PAUSE_FACTOR: u32 = 24;
 /// The bounds of the pause between two refreshes of a network.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
@@ -30,8 +31,8 @@ pub(crate) struct FileVersion {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
-    /// Whether the file is so new that another change could get the same modification time. The version changes when
-    /// this flag clears, which causes one more read.
+    /// Whether the file is so new that a further change could get the same modification time, and go unnoticed. The
+    /// flag is part of the comparison, so the file is read once more when it has aged.
     is_recent: bool,
 }
 
@@ -66,7 +67,7 @@ struct WatchedNetwork {
     network: Rc<NetworkIndex>,
     /// The file with the settings and the containers of this host.
     local: IndexedFile,
-    /// The version of the directory with the files of other hosts.
+    /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `None` if a plugin has reported a
@@ -160,8 +161,8 @@ impl WatchedNetwork {
         Some(())
     }
 
-    /// Reloads the changed files of remote hosts. They are replaced by rename(2), so nothing has changed if the
-    /// directory's version is the same.
+    /// Reloads the changed files that list remote containers. The agent replaces these files by rename(2), which
+    /// updates the directory's modification time. So an unchanged directory means that no file has changed.
     fn refresh_hosts(&mut self, directory: &Path) {
         let version = FileVersion::of(directory);
         if version == self.hosts_version {
@@ -174,7 +175,7 @@ impl WatchedNetwork {
         let mut deleted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            // A file that is replaced during the listing can be listed twice.
+            // readdir(3) can return a file twice if it is replaced meanwhile, so also look in the new `self.hosts`.
             let mut file = deleted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
             file.refresh(entry.metadata().ok().as_ref().map(FileVersion::new), || entry.path(), network);
             self.hosts.insert(name, file);
@@ -193,7 +194,7 @@ impl WatchedNetwork {
 }
 
 impl IndexedFile {
-    /// Reads the file if it has another version, and updates the index. A deleted file has no lines.
+    /// Rereads the file if its metadata has changed, and updates the network's index. A deleted file counts as empty.
     fn refresh(&mut self, version: Option<FileVersion>, path: impl FnOnce() -> PathBuf, network: &mut NetworkIndex) {
         if version != self.version {
             let lines = fs::read_to_string(path()).unwrap_or_default();

@@ -26,8 +26,8 @@ pub(crate) fn drop_unneeded() -> io::Result<()> {
 }
 
 fn drop_capabilities() -> Result<(), caps::errors::CapsError> {
-    // `CAP_SETPCAP` is missing after the exec of an upgrade. The previous binary has then reduced the bounding set
-    // already.
+    // Reducing the bounding set needs `CAP_SETPCAP`. A resolver that was executed by its predecessor during an upgrade
+    // lacks that capability, but has inherited a reduced bounding set.
     if caps::has_cap(None, CapSet::Effective, Capability::CAP_SETPCAP)? {
         for capability in caps::runtime::thread_all_supported().into_iter().filter(|cap| !NEEDED.contains(cap)) {
             caps::drop(None, CapSet::Bounding, capability)?;

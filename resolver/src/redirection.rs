@@ -1,4 +1,7 @@
-//! The addresses at which the resolver answers in a sandbox, and the rules that redirect them to its sockets.
+//! Redirects a sandbox's DNS queries to the resolver's sockets in that sandbox.
+//!
+//! The sockets avoid port 53, so that the container can run its own DNS server. There are two methods of redirection:
+//! stateless nftables rules, which need one socket per server address, and NAT, which needs conntrack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -38,7 +41,7 @@ pub(crate) struct Redirection {
 /// The addresses of the sockets that are already open in a sandbox.
 pub(crate) type OpenSockets = BTreeSet<SocketAddr>;
 
-/// What [`Redirection::install`] has done.
+/// The result of [`Redirection::install`]: the sandbox's sockets, and whether queries are redirected to them.
 pub(crate) struct Installed {
     /// The addresses of all sockets that the sandbox needs. Empty if another DNS server uses 127.0.0.11, and the kernel
     /// cannot redirect queries.
@@ -96,7 +99,7 @@ impl Redirection {
 
         let mut installed = install()?;
         if installed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
-            // Container runtimes bring up `lo`, but `ip netns add` does not.
+            // Binding 127.0.0.11 has failed because `lo` is down, as it is after `ip netns add`. Bring it up and retry.
             apply(path, &[bring_up_loopback()])?.map_err(|error| error.to_string())?;
             installed = install()?;
         }
@@ -130,7 +133,7 @@ impl Redirection {
 
         let redirected = DnsRedirection::open().and_then(|mut rules| {
             let previous = rules.method();
-            // A sandbox that uses NAT keeps it, because conntrack already has entries for its queries.
+            // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
             if previous.is_some() {
@@ -144,8 +147,8 @@ impl Redirection {
             // Redirection has worked in this sandbox before, so treat the error as temporary.
             Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
-            // Minimal kernels cannot redirect packets, so bind port 53. A DNS server in the container then cannot bind
-            // `0.0.0.0:53`.
+            // The kernel lacks the features to redirect packets, so listen on port 53 directly. The drawback is that a
+            // DNS server in the container cannot bind `0.0.0.0:53`.
             Err(_) => {
                 let address = SocketAddr::from((RESOLVER, PORT));
                 bind(address)?;
@@ -227,8 +230,8 @@ fn close_in_background(rules: DnsRedirection) {
     std::thread::spawn(move || drop(rules));
 }
 
-/// Returns the route to [`SECOND_RESOLVER`]. The kernel looks up a route before it redirects a packet, and internal
-/// networks have no default route.
+/// Returns the route to [`SECOND_RESOLVER`] through `lo`. A container in an internal network has no default route, so
+/// without this route its queries would fail before they reach the redirection rules.
 fn route() -> Route {
     Route { link: LOOPBACK, scope: Some(RT_SCOPE_HOST), ..Route::new(IpAddr::V4(SECOND_RESOLVER).into(), None) }
 }

@@ -1,4 +1,8 @@
 //! Opens and closes the resolver's sockets in the sandboxes, according to the attachments' sandbox files.
+//!
+//! The plugin `dnsname` writes one sandbox file per attachment. The file names the network namespace, and has the
+//! attachment's tag as its file name. A tag identifies an attachment: it consists of hashes of the network name, the
+//! container id and the interface name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -34,15 +38,15 @@ pub(crate) struct Sandboxes {
     gateways: Gateways,
     /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
     inherited: InheritedSockets,
-    /// The versions of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
+    /// The stat(2) metadata of the directories `networks` and `sandboxes` at the last [`Self::catch_up`].
     caught_up: Option<[FileVersion; 2]>,
 }
 
 /// A sandbox in which queries are answered.
 struct OpenSandbox {
     file: SandboxFile,
-    /// Whether the sandbox's path exists in the resolver's mount namespace. Each call of rootless podman has its own
-    /// mount namespace.
+    /// Whether the sandbox's path exists in the resolver's mount namespace. It may not with rootless podman, which runs
+    /// each call in a separate mount namespace.
     is_visible: bool,
     /// The number of consecutive scans that found no process in the sandbox.
     abandoned: u32,
@@ -72,7 +76,7 @@ impl Sandboxes {
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
     }
 
-    /// Whether no container is left.
+    /// Whether the last container is gone, so that the resolver can exit.
     pub(crate) fn are_unused(&self) -> bool {
         self.attachments.is_empty()
             && self.gateways.is_empty()
@@ -120,7 +124,8 @@ impl Sandboxes {
     fn update_attachment(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
         let known = self.attachments.remove(tag);
-        // Keep the sockets if the attachment stays in the same namespace: their ports could not be bound again at once.
+        // Close the old sockets only if the attachment was removed or has another namespace. Closing and reopening them
+        // in the same namespace would fail, because their ports are not released immediately.
         if let Some(known) = known
             && file.as_ref().is_none_or(|file| !file.has_same_netns(&known))
         {
@@ -132,8 +137,9 @@ impl Sandboxes {
         if peer.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes the stale attachments of deleted sandboxes whose inode the kernel has reused for `file`. Call this only
-    /// during a plugin's request, because the plugin holds the lock for the files.
+    /// Removes stale attachments that have the same namespace inode as `file`, but belong to a deleted namespace whose
+    /// inode the kernel has reused. Call this only while a plugin waits for a response: deleting sandbox files needs
+    /// the DNS lock, which that plugin holds.
     fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
         let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
         let mut earlier = self.attachments.extract_if(is_earlier);
@@ -142,8 +148,8 @@ impl Sandboxes {
 
     /// Opens or closes the sockets in a sandbox, according to all its attachments.
     fn update_sandbox(&mut self, file: &SandboxFile, peer: Option<i32>) -> Result<(), String> {
-        // Open sockets keep their namespace alive. So a file with the same inode but another cookie describes a deleted
-        // sandbox.
+        // The resolver's open sockets keep their namespace alive, so no other live namespace can have its inode. If
+        // `file` has that inode but another netns cookie, it must describe an earlier, deleted namespace.
         let open = self.open.get(&file.inode);
         if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -172,7 +178,8 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
         };
-        // A sandbox without sockets is set up from scratch below, because the other DNS server may have exited.
+        // Update the sandbox in place if it has sockets. It has none if another DNS server occupied 127.0.0.11. That
+        // server may have exited since, so such a sandbox is set up from scratch below.
         if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
             open.handler.set_networks(networks);
             // Install the rules even if the addresses are unchanged, so that REPAIR restores rules that another program
@@ -191,8 +198,8 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. The sandbox file's flag comes first, because
-    /// Docker's DNS server may start after the plugins.
+    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. The flag `has_own_resolver` is trusted without
+    /// looking for that server's socket, because Docker may start its DNS server only after the plugins have run.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
@@ -241,8 +248,8 @@ impl Sandboxes {
         self.open.retain(|_, open| !open.is_visible || open.file.is_at(&open.file.path));
     }
 
-    /// Closes the sockets in network namespaces whose path is gone. If the resolver could never see the path, closes
-    /// them after several scans have found no process in the namespace.
+    /// Closes the sockets in deleted sandboxes. A sandbox counts as deleted if its path is gone. If its path was never
+    /// visible in the resolver's mount namespace, it counts as deleted after several calls have found no process in it.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
         let unseen = self.open.values_mut().filter(|open| !open.is_visible);

@@ -28,7 +28,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the inherited sockets on port 53 stay open, to respond to the queries that are already queued.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
-/// Stops a running resolver of 0.1.0, which does not notice an upgrade. Returns copies of its descriptors.
+/// Stops a running resolver of 0.1.0, which does not restart itself after an upgrade. Returns duplicates of its file
+/// descriptors, so that this process can take over its sockets.
 ///
 /// # Errors
 /// If the old resolver does not exit.
@@ -60,11 +61,11 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, h
     }
 }
 
-/// Executes `binary` if it is the resolver of 0.1.0, and then returns only on failure. Does nothing for other versions.
-/// `sandboxes` has the paths of the network namespaces.
+/// Replaces this process with `binary` if that is the resolver of 0.1.0. Does nothing for other versions. `sandboxes`
+/// has the paths of the network namespaces.
 ///
-/// 0.1.0 listens on port 53 of the gateways and cannot use stateless rules, so the gateway rules and the stateless
-/// rules are deleted first. It inherits no sockets: it cannot reuse them, and they would occupy its ports.
+/// 0.1.0 knows neither the redirection rules for the gateways nor the stateless rules in sandboxes, so both are deleted
+/// first. No sockets are passed on: 0.1.0 cannot reuse them, and they would occupy the ports that it binds.
 pub(crate) fn downgrade_if_0_1_0(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {
     if !binary.version.starts_with("cnm-resolver 0.1.0:") {
         return Ok(());

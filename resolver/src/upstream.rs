@@ -34,8 +34,8 @@ pub(crate) enum Origin {
     Host,
     /// The sandbox that contains this listening socket.
     Sandbox(Weak<UdpSocket>),
-    /// The host, as a fallback for a sandbox. The value is the server's health as seen from the sandbox; once the
-    /// sandbox has got a response, the fallback is skipped.
+    /// The host's namespace, as a fallback if the sandbox cannot reach the server. The value records whether the server
+    /// has ever responded in the sandbox. If it has, the fallback is skipped.
     HostFallback(Rc<Health>),
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct HealthByServer(RefCell<BTreeMap<SocketAddr, Rc<Health>>>);
 /// The state that all forwarded queries share.
 #[derive(Debug, Default)]
 pub(crate) struct Upstream {
-    /// The version of `/etc/resolv.conf`, and its servers.
+    /// The cached servers from `/etc/resolv.conf`, with the file's metadata to detect changes.
     resolv_conf: RefCell<(Option<FileVersion>, Vec<SocketAddr>)>,
     /// The health of the upstream servers that are queried from the host's network namespace.
     pub(crate) health: HealthByServer,

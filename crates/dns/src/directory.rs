@@ -1,4 +1,8 @@
-//! Reads and writes the files in `/run/cnm-dns`: what `cnm-resolver` knows about networks and sandboxes.
+//! Reads and writes the files in `/run/cnm-dns`, from which `cnm-resolver` learns the networks and sandboxes.
+//!
+//! A network's file lists the DNS names of its containers. A sandbox file names an attachment's network namespace, and
+//! has the attachment's tag as its file name. A tag identifies an attachment: it consists of hashes of the network
+//! name, the container id and the interface name.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,7 +36,7 @@ pub struct Directory {
     _lock: Option<File>,
 }
 
-/// The content of a network's file, and the flag that its file name encodes.
+/// The content of a network's DNS file, and whether the file name marks the network as internal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredNetwork {
     pub(crate) file: NetworkFile,
@@ -122,7 +126,7 @@ impl Directory {
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
-    /// Returns the tags of all attachments that have a [`SandboxFile`].
+    /// Returns the names of all sandbox files. Each name is a tag: the hashes that identify an attachment.
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
     }
@@ -214,11 +218,11 @@ impl Directory {
         self.root.join("new")
     }
 
-    /// Returns the lines of all containers of a network on other hosts.
+    /// Returns the DNS entries for a network's containers on all other hosts, one entry per line.
     #[must_use]
     pub fn remote_lines(&self, network: &str) -> String {
         let files = self.remote_hosts(network).unwrap_or_default();
-        // A file that was deleted meanwhile has no lines.
+        // Skip a file that was deleted after the directory was listed.
         files.iter().filter_map(|host| read(&self.host(network, *host)).ok().flatten()).collect()
     }
 
@@ -227,7 +231,7 @@ impl Directory {
         self.hosts_of(&file_name(network)).join(host.to_string())
     }
 
-    /// Returns the hosts that have a file in a network.
+    /// Returns the tunnel addresses of the remote hosts for which a network has a file with DNS entries.
     pub(crate) fn remote_hosts(&self, network: &str) -> Result<Vec<IpAddr>, KernelError> {
         Ok(list(&self.hosts_of(&file_name(network)))?.iter().filter_map(|name| name.parse().ok()).collect())
     }
@@ -254,7 +258,8 @@ impl Directory {
 fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError> {
     file::replace(path, temporary, text.as_bytes(), Access::Private, Durability::Volatile)
         .or_else(|error| match error.kind() {
-            // DEL must succeed on a full file system, because it frees space. So overwrite the file in place.
+            // The file system has no room for a temporary file. DEL must still succeed, because users delete containers
+            // to free space, so overwrite the file in place.
             io::ErrorKind::StorageFull => file::shrink(path, text.as_bytes()).map_err(|_| error),
             _ => Err(error),
         })
@@ -263,7 +268,7 @@ fn replace(path: &Path, temporary: &Path, text: &str) -> Result<(), KernelError>
 
 pub(crate) fn read(path: &Path) -> Result<Option<String>, KernelError> {
     match fs::read(path) {
-        // The parsers ignore damaged lines.
+        // Invalid UTF-8 is not an error: it only damages single lines, which the parsers ignore.
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(KernelError::io(format!("read {}", path.display()), &error)),

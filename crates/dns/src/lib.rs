@@ -29,7 +29,7 @@ pub use resolv_conf::ResolvConf;
 pub use resolver::{close_deleted_sandboxes, start_resolver};
 pub use sandbox_file::SandboxFile;
 
-/// The DNS server of this host's containers.
+/// A plugin's handle for container DNS: it writes the files with container names, and notifies `cnm-resolver`.
 #[derive(Debug)]
 pub struct HostDns {
     /// The path of the sandbox's network namespace, if the call has one.
@@ -72,8 +72,8 @@ impl DnsServer for HostDns {
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-            // Prefer the saved path for the same namespace: a repair may pass `/proc/PID/ns/net` of a process that
-            // exits before the container.
+            // Keep the path that ADD has saved if it leads to the same namespace. A repair may pass `/proc/PID/ns/net`,
+            // which becomes invalid if that process exits before the container.
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.keeps_sandbox => saved,
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
@@ -184,10 +184,10 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     Ok(gateways)
 }
 
-/// Removes entries from the file of a network, and the files of their sandboxes. The resolver ends if no container is
-/// left.
+/// Removes attachments from a network's DNS file, deletes their sandbox files, and notifies the resolver. The resolver
+/// exits if no container is left.
 ///
-/// Does all steps even if there is nothing to remove, because an earlier DEL may have been killed between them.
+/// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(
     name: &str,
     remove: impl FnOnce(&mut NetworkFile),
@@ -227,12 +227,13 @@ fn remove_entries(
     } else {
         upgrade::reload_aardvark(&directory)?;
     }
-    // Even with nothing to remove, make the resolver catch up: an earlier DEL may have been killed before it sent its
-    // request.
+    // Even if nothing was removed, make the resolver look for changed files: an earlier DEL may have been killed after
+    // it changed the files, but before it notified the resolver.
     let mut is_running = requests.is_empty() && resolver::catch_up(&directory)?;
     for request in &requests {
         is_running |= request::ask(&directory, request)?.is_some();
     }
-    // A resolver that was killed has left its rules that redirect queries to the gateways.
+    // A running resolver deletes its DNS redirection rules for the gateways itself. A killed resolver cannot, so delete
+    // the rules here when the last container is gone.
     if is_last && !is_running { GatewayRedirection::delete() } else { Ok(()) }
 }

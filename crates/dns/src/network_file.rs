@@ -7,6 +7,8 @@
 //!
 //! The last name of a local container is its attachment's tag, by which DEL finds the line. The id of a container on
 //! another host begins with `@` and that host's tunnel address.
+//!
+//! In this file, a tag is the hash of the attachment's container id and interface name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -88,7 +90,8 @@ impl Container {
         let v6 = fields.next().unwrap_or_default();
         let names = fields.next().unwrap_or_default();
 
-        // The last name of a local container is the attachment's tag, which must not resolve.
+        // A local container's list of names ends with a hash that identifies the attachment (its tag). The tag is not a
+        // DNS name, so omit it.
         let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
         Self {
             addresses: addresses(v4).chain(addresses(v6)).collect(),
@@ -191,7 +194,8 @@ impl NetworkFile {
     pub(crate) fn retain(&mut self, valid: &[Owner]) {
         let mut tags: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
         if !valid.is_empty() {
-            // Keep the entries from podman's `dnsname`: they have no tag, so they may belong to any valid attachment.
+            // Keep the entries that were imported from podman's `dnsname`. They do not say which attachment they belong
+            // to, so any valid attachment may still need them.
             tags.insert(FOREIGN.to_owned());
         }
         self.local.retain(|line| tags.contains(tag_of(line)));
@@ -219,7 +223,7 @@ impl fmt::Display for NetworkFile {
     }
 }
 
-/// Returns the attachment's tag, which is the last name in a local container's line.
+/// Returns the tag in a local container's line: the hash that identifies the attachment, stored as the last name.
 fn tag_of(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }

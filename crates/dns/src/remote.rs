@@ -65,7 +65,9 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): the copy for aardvark-dns outlives that process, and must not keep a removed container.
+        // COMPAT(0.1.0-beta): aardvark-dns needs a copy of the remote entries in the network's file. That copy remains
+        // after aardvark-dns has exited, so also refresh it after a removal. Otherwise the removed container's name
+        // would still resolve.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

@@ -11,6 +11,8 @@
 //! - `version`: like `ready`.
 //!
 //! The module `upgrade` lists the requests that earlier releases do not know.
+//!
+//! A tag identifies an attachment: it consists of hashes of the network name, the container id and the interface name.
 
 use std::io;
 use std::os::unix::net::UnixStream;

@@ -25,12 +25,14 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
     })
 }
 
-/// Makes the resolver read changed files of which no plugin has notified it. Returns whether the resolver is running.
+/// Makes the resolver reread its files if they have changed, in case a plugin was killed before it could report a
+/// change. Returns whether the resolver is running.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
-/// Makes the resolver open the sockets of an attachment. Starts a resolver if none is running, or only an outdated one.
+/// Makes the resolver open its DNS sockets in an attachment's sandbox. Starts the resolver first if none is running, or
+/// if the running resolver is from 0.1.0.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
     let mut response = ask_unless_outdated(directory, &request)?;

@@ -22,7 +22,7 @@ pub struct SandboxFile {
     ///
     /// COMPAT(0.1.0): also `None` in the files of that release.
     pub cookie: Option<u64>,
-    /// The file name of the network.
+    /// The name of the network's file in `/run/cnm-dns/networks`: the network's name, or a hash of a very long name.
     pub network: String,
     /// Whether the runtime runs its own DNS server at 127.0.0.11, as Docker does.
     pub has_own_resolver: bool,

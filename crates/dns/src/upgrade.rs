@@ -16,12 +16,12 @@ use crate::directory::{AARDVARK_PID_FILE, Directory, list, read, remove, remove_
 use crate::network_file::{NetworkFile, host_of};
 use crate::request::{UNKNOWN_REQUEST, ask};
 
-/// Like [`ask`], but also `None` if the resolver is outdated.
+/// Sends a request to the resolver. Returns `None` if no resolver runs, or if it is too old to know the request.
 pub(crate) fn ask_unless_outdated(directory: &Directory, request: &str) -> Result<Option<String>, KernelError> {
     Ok(ask(directory, request)?.filter(|response| !response.starts_with(UNKNOWN_REQUEST)))
 }
 
-/// Makes an outdated resolver read all files. Returns whether it is running.
+/// Makes a resolver of 0.1.0 reread all files. Returns whether a resolver is running.
 pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask(directory, "update")?.is_some())
 }
