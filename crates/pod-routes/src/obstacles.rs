@@ -46,7 +46,8 @@ pub(crate) fn overriding_routes(
     });
     let Some((route, node)) = overriding.next() else { return Ok(None) };
 
-    let msg = format!("the route `{}` takes the packets to the pods of node {node}", describe_route(kernel, route)?);
+    let msg =
+        format!("the route `{}` overrides cnm's route to the pods of node {node}", describe_route(kernel, route)?);
     let advice = "if an earlier pod network has left the route, delete it or reboot this node";
     Ok(Some(Problem::critical(with_count(&msg, overriding.count()), advice)))
 }

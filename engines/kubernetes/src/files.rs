@@ -46,7 +46,7 @@ pub fn check_ready() -> anyhow::Result<()> {
 /// The liveness probe.
 pub fn check_alive() -> anyhow::Result<()> {
     let silence = fs::metadata(STATE)?.modified()?.elapsed().unwrap_or_default();
-    ensure!(silence < MAX_SILENCE, "the daemon has not worked for {} seconds", silence.as_secs());
+    ensure!(silence < MAX_SILENCE, "the daemon has been unresponsive for {} seconds", silence.as_secs());
     Ok(())
 }
 

@@ -178,7 +178,7 @@ fn compare(
     };
     if let Some((closed, open)) = open {
         return problem(
-            format!("it is internal on {closed}, but not on {open}, whose containers can leave it"),
+            format!("it is internal on {closed}, but not on {open}, whose containers can reach other networks"),
             format!("on {open}, stop its containers, remove the network, and create it with --internal"),
         );
     }
@@ -196,7 +196,7 @@ fn compare(
     let outdated = match here.version.zip(there.version) {
         Some((ours, theirs)) if ours < theirs => "this host, which has the older definition".to_owned(),
         Some((ours, theirs)) if ours > theirs => format!("{name}, which has the older definition"),
-        _ => "one of the two".to_owned(),
+        _ => "one of the two hosts".to_owned(),
     };
     problem(
         describe_difference(&difference, name),

@@ -45,8 +45,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         }
     }
     if statistics.senders_with(Rejection::TooManyProcesses).next().is_some() {
-        let msg = "the cluster has too many hosts, or agents that start again and again";
-        let advice = "look for such agents with: journalctl -u overlay-agent";
+        let msg = "the cluster has too many hosts, or some agents are in a restart loop";
+        let advice = "look for repeated restarts on each host with: journalctl -u overlay-agent";
         problems.push(host_problem(&members.this.record.name, msg, advice));
     }
 
@@ -80,7 +80,7 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         let msg =
             format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
         let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; \
-                      or connect the hosts by a VPN, and set `address` to their addresses there";
+                      or connect the hosts by a VPN, and set `address` to each host's VPN address";
         problems.push(host_problem(&host, msg, advice));
     }
     problems

@@ -62,7 +62,7 @@ impl Fault {
 fn open_ports(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
     if encrypted {
         format!(
-            "open the UDP port of WireGuard (4795, or the one after `port` of overlay-agent) in the firewalls of both \
+            "open the UDP port of WireGuard (4795, or overlay-agent's `port` plus 1) in the firewalls of both \
              hosts and between them, and UDP port {port} for the interface {ENCRYPTED_UNDERLAY}"
         )
     } else {

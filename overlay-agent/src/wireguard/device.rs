@@ -63,7 +63,7 @@ impl Device {
             settings = self.wireguard.read(NAME)?;
         }
         let Some(public_key) = settings.public_key else {
-            return Err(KernelError::other(format!("set the key of {NAME}"), "the device has none"));
+            return Err(KernelError::other(format!("set the key of {NAME}"), "the kernel has not stored it"));
         };
 
         let name = LinkName::Name(NAME.to_owned());

@@ -200,7 +200,7 @@ fn find_preceding_network() -> anyhow::Result<Option<Problem>> {
     let cnm_file = Path::new(files::INSTALLED);
     match libcni::configuration::first_file(&cnm_file.with_file_name(""))? {
         Some(first) if first != cnm_file => {
-            let msg = format!("new pods get the network of {}, because it comes first", first.display());
+            let msg = format!("new pods get the network of {}, because that file sorts first", first.display());
             Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")))
         }
         _ => Ok(None),

@@ -33,7 +33,7 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
     let mut config = Config::incluster().context("read the service account of the pod")?;
     config.connect_timeout = Some(WRITE_TIMEOUT);
     config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
-    Client::try_from(config).context("create the client of the API")
+    Client::try_from(config).context("create the Kubernetes API client")
 }
 
 /// Returns the configuration to watch the object `name`, or all objects if `name` is `None`.

@@ -30,7 +30,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
         // server, which may be down.
         agent.start()?;
     } else {
-        log::info("waiting for the nodes and the Secret of the API");
+        log::info("waiting for the Kubernetes API to deliver the nodes and the Secret with the cluster key");
     }
 
     let mut failure = LastFailure::default();
