@@ -24,7 +24,7 @@ pub(crate) enum Filter {
     Scope(String),
     /// `type=custom` (true) or `type=builtin` (false).
     Custom(bool),
-    /// Whether no container is connected.
+    /// `dangling=true` selects the networks without containers, and `dangling=false` selects the other networks.
     Dangling(bool),
     /// Created before this time.
     Until(SystemTime),

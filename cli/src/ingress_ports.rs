@@ -12,7 +12,7 @@ pub(crate) struct PublishedPort {
     pub(crate) network: String,
     /// The port and its protocol, like `8080/tcp`.
     pub(crate) port: String,
-    /// The containers that have the port, each with its host.
+    /// The containers that serve the port, each with its host.
     pub(crate) containers: Vec<String>,
 }
 

@@ -77,8 +77,8 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
     })
 }
 
-/// Returns the addresses for containers if they are only a part of the subnet: `10.7.0.128/25`, or
-/// `10.7.0.20-10.7.0.99`. `lowest` and `highest` are the first and the last range of the subnet.
+/// Formats Docker's `IPRange`, like `10.7.0.128/25` or `10.7.0.20-10.7.0.99`, if containers get addresses from only a
+/// part of the subnet. `lowest` and `highest` are the subnet's first and last `host-local` range.
 fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<String> {
     if lowest.start.is_none() && highest.end.is_none() {
         return None;

@@ -96,8 +96,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
     rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
-        // Do not block signals for the watcher, so that it can be stopped. Its next start completes an interrupted
-        // repair.
+        // Do not block signals for `cnm repair --watch`, which runs until a signal stops it. If the signal interrupts a
+        // repair, the next start completes that repair.
         return require_root().and_then(|()| repair::watch(runtime, arguments));
     }
     if command.is_change() {
@@ -185,8 +185,8 @@ fn visit_all<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
     command(&runtime.batched())
 }
 
-/// Checks that the user is root, and blocks signals: Ctrl-C ends only the running plugin. `cnm` then undoes what was
-/// done.
+/// Checks that the user is root, and blocks termination signals in this process. Ctrl-C then ends only the running
+/// plugin, and `cnm` survives to roll back the unfinished change.
 fn prepare_change() -> Result<(), Error> {
     require_root()?;
     system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))

@@ -128,7 +128,8 @@ impl Style {
             for (column, cell) in cells.iter().enumerate() {
                 let cell = if cell.is_empty() { "-" } else { cell };
                 text.push_str(&style_of(column, cell));
-                // The padding is not part of the coloured text, because colour codes have no width.
+                // Pad outside of the coloured text: ANSI colour codes take no room on the screen, so they must not
+                // count towards the column's width.
                 let is_last = column + 1 == cells.len();
                 let width_of_column = widths.get(column).copied().unwrap_or_default();
                 let padding = if is_last { 0 } else { width_of_column.saturating_sub(width(cell)) + 3 };

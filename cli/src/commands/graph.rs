@@ -158,8 +158,8 @@ fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
 
-/// Returns the problems of a network whose file was deleted. Unused links are listed only with `host`, which needs
-/// root.
+/// Returns the problems of a network whose configuration file was deleted, including its unused links. The links are
+/// omitted if `host`, the connection to the kernel, is `None` because the user is not root.
 fn problems_without_file(host: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
     let mut problems = vec!["its file was deleted".to_owned()];
     let links = host.map_or(Ok(Vec::new()), |host| lifecycle::unused_links(host, name))?;

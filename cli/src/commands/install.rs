@@ -97,8 +97,8 @@ struct Layout<'a> {
 fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result<Vec<Item<'a>>, Error> {
     let Layout { plugin_binary, plugin_names, driver_names, units, plugin_dir, bin_dir, driver_dir, unit_dir } = layout;
     let mut files = vec![
-        // The plugin `dnsname` searches for the resolver beside the plugins. The resolver comes first, because the
-        // plugin needs a resolver of the same version.
+        // Install the resolver in the plugin directory, where the plugin `dnsname` searches for it. Install it before
+        // the plugins, because the new `dnsname` needs a resolver of its own version.
         Item::Binary { source: plugin_binary.with_file_name(dns::PROGRAM), path: plugin_dir.join(dns::PROGRAM) },
         Item::Plugins { source: plugin_binary.clone(), directory: plugin_dir, names: plugin_names },
         Item::Drivers { source: plugin_binary.with_file_name("cnm"), directory: driver_dir, names: driver_names },
@@ -107,7 +107,8 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     for command in COMMANDS {
         let source = plugin_binary.with_file_name(command);
         let path = bin_dir.join(command);
-        // `cargo install` may have left out the agent, or put the command into `bin_dir` already.
+        // Skip a binary that is missing or already in place: `cargo install` may have left out the agent, or put `cnm`
+        // into `bin_dir`.
         if source.exists() && !is_same_file(&source, &path) {
             files.push(Item::Binary { source, path });
         }
@@ -258,7 +259,8 @@ fn start_units(installation: &mut Installation) -> String {
 fn find_plugins() -> Result<(PathBuf, String), Error> {
     let mut plugins = own_plugins().map_err(|error| Error::internal(format!("the path of cnm is unknown: {error}")))?;
     if !plugins.exists() && plugins.with_file_name("host-local").exists() {
-        // `make` creates only the links with the names of the plugins.
+        // The output of `make` has no file `cnm-plugins`. The multicall binary exists there only under the plugins'
+        // names, so use one of these names.
         plugins.set_file_name("host-local");
     }
     let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) }).map_err(|error| {

@@ -67,8 +67,8 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
     Ok(Output { text, json: json!(removed), errors })
 }
 
-/// Resolves `argument` to the name of an overlay without a local file: either other hosts have the overlay, or this
-/// host still claims host subnets in it.
+/// Resolves `argument` to the name of an overlay that has no configuration file on this host. Either other hosts have
+/// the overlay, or this host still has address ranges (host subnets) reserved in it.
 fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
     let remote_name = remote_overlays::find(runtime, argument).map(|network| network.name);
     remote_name.or_else(|| definitions::is_claimed(argument).then(|| argument.to_owned()))
@@ -96,8 +96,8 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
     networks.extend(remote_overlays::list(runtime, &networks));
     let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
-    // Take the field names for the table's headings before filtering, which may leave no network. The built-in networks
-    // always exist.
+    // A table's headings are the field names of an example network. Choose the example before filtering, which may
+    // leave no network. The unfiltered list is never empty, because it has the built-in networks.
     let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
     networks.retain(|network| {
         let usage = match endpoints(network) {

@@ -1,4 +1,4 @@
-//! `cnm trace`: the way of one connection.
+//! `cnm trace`: follows one connection through the host, and names what stops it.
 
 use cni::Error;
 use libcni::runtime::Runtime;

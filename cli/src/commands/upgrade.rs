@@ -35,9 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The command that runs an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// `cnm install`, which describes connections and firewalls only if the host has containers.
+    /// `cnm install`, whose output reports on connections and firewalls only if the host has containers.
     Install,
-    /// `cnm upgrade`, which always describes connections and firewalls.
+    /// `cnm upgrade`, whose output always reports on connections and firewalls.
     Upgrade,
 }
 
@@ -78,7 +78,8 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         Err(error) => eprintln!("warning: {error}"),
     }
 
-    // A change of the firewall setting is always reported, because it also affects stopped containers.
+    // Report a change of the host's `acceptPublishedPorts` even if no container is running, because the change also
+    // affects the containers that start later.
     text.push_str(&firewall.describe(&chains));
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);
@@ -165,7 +166,8 @@ impl OldDaemon {
             program.set_file_name("dhcp");
         }
 
-        // A container may have its own installation at the same path.
+        // The process may belong to a container that has its own cnm at the same path. So check that the path leads to
+        // the same file below `/proc/PID/root`.
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
         let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
         let is_on_host = if runs_as_root {
@@ -212,7 +214,8 @@ impl OldDaemon {
         process.end(Signal::SIGTERM)?;
         let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
         if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // These arguments show that the `dhcp` plugin started the daemon, so start it in the same way.
+            // The `dhcp` plugin starts its daemon with these command-line arguments, so restart the daemon as the
+            // plugin would.
             return dhcp::start_daemon(program, Path::new(socket));
         }
 

@@ -18,7 +18,7 @@ pub(crate) struct GraphNetwork {
     pub(crate) containers: Vec<Container>,
     /// How many containers are not drawn.
     pub(crate) more_containers: usize,
-    /// Ports that all hosts publish, with their containers.
+    /// The network's ingress ports, which every host publishes, each with the containers that serve it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ports: Vec<String>,
     /// Problems of the network itself.

@@ -28,7 +28,7 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
     let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - 2);
     if details.is_empty() {
-        // The name needs a line even without details.
+        // Add an empty detail, so that a network without details still gets a line for its name.
         details.push(String::new());
     }
 

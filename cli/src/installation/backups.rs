@@ -25,8 +25,9 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
-        // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one
-        // link, all links hold that one foreign plugin, and must not be backed up.
+        // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one link
+        // with another project's plugin, every plugin name leads to that one binary. Do not back up these links:
+        // restoring them would install the binary under wrong names.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }

@@ -18,11 +18,12 @@ use system::file;
 use backups::{backup_path, foreign_files};
 use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty};
 
-/// The file with the [`Record`], below `share`.
+/// The path of the [`Record`], the list of installed files, relative to the `share` directory.
 const RECORD: &str = "cnm/installed.json";
-/// The directory of network configurations. It is never deleted, because containerd 2 would exit.
+/// The directory of network configurations. cnm never deletes it, because containerd 2 exits when the directory
+/// disappears.
 ///
-/// COMPAT(0.2.0): this release's record lists it among the directories to delete.
+/// COMPAT(0.2.0): that release's `installed.json` lists it among the directories to delete.
 const NETWORK_FILES: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
@@ -66,7 +67,8 @@ pub(crate) fn share_directory(bin_dir: &Path) -> PathBuf {
 }
 
 impl Installation {
-    /// Reads the record of the installation in `bin_dir`. The record is empty if nothing is installed.
+    /// Reads `installed.json`, the list of files that `cnm install` has installed for `bin_dir`. The list is empty if
+    /// nothing is installed.
     pub(crate) fn open(root: Option<&Path>, bin_dir: &Path) -> Result<Self, Error> {
         let root = root.map(|root| std::path::absolute(root).unwrap_or_else(|_| root.into()));
         let mut installation = Self { root, record_file: PathBuf::new(), record: Record::default() };
@@ -150,7 +152,7 @@ impl Installation {
 
         let foreign = foreign_files(&plugins)?;
         Transaction::run(|transaction| {
-            // Write the record first, so that `cnm uninstall` can clean up if this process is killed.
+            // Write the list of installed files first, so that `cnm uninstall` can clean up if this process is killed.
             self.stage_record(transaction)?;
             transaction.commit()?;
 
@@ -210,7 +212,7 @@ impl Installation {
             delete_staging(directory).map_err(|error| Error::io("clean", directory, error))?;
         }
 
-        // Delete `cnm` and the record last, so that `cnm uninstall` can be repeated after a failure.
+        // Delete the `cnm` binary and `installed.json` last, so that `cnm uninstall` can be repeated after a failure.
         let is_command = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
         let (commands, others): (Vec<_>, Vec<_>) = files.iter().partition(is_command);
         others.into_iter().try_for_each(|path| remove_file(path))?;
@@ -222,7 +224,7 @@ impl Installation {
 
     /// Deletes the recorded directories that are empty.
     fn remove_directories(&self) -> Result<(), Error> {
-        // In reverse order, a directory comes before its parent.
+        // Iterate in reverse order, so that each directory is deleted before its parent.
         let directories = self.record.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_FILES));
         directories.map(|path| self.locate(path)).try_for_each(|path| remove_if_empty(&path))
     }

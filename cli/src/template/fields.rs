@@ -21,7 +21,7 @@ pub(super) fn add(network: &mut Value) {
     if let Some(created) = network["Created"].as_str().map(go_time) {
         network["Created"] = json!(created);
     }
-    // In the headings of a table, `IPAM` is a string.
+    // `IPAM.Config` may be missing: this function also gets a table's heading row, in which `IPAM` is just a string.
     for config in network.pointer_mut("/IPAM/Config").and_then(Value::as_array_mut).into_iter().flatten() {
         for field in ["Gateway", "IPRange"] {
             if config[field].is_null() {

@@ -88,8 +88,8 @@ impl Format {
             Arc::make_mut(fields).insert(LABEL.into(), label_function(labels));
         }
         let line = match self.strict.execute_to_string(&data) {
-            // Tolerate a missing label or plugin key. A missing name with an upper-case initial is a misspelt field,
-            // and stays an error.
+            // Templates can look up optional map keys, like labels, so print `<no value>` for a missing key. But Go's
+            // field names begin with an upper-case letter, so such a name is taken as a typo, and stays an error.
             Err(TemplateError::MissingKey { key }) if !key.starts_with(char::is_uppercase) => {
                 self.lenient.execute_to_string(&data)
             }

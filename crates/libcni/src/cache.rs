@@ -120,7 +120,8 @@ impl Attachment {
         })
     }
 
-    /// Returns the owner with which the attachment's links and firewall rules are marked.
+    /// Returns the attachment's identity: network name, container id and interface name. cnm tags links and firewall
+    /// rules with this identity, to record who owns them.
     pub fn owner(&self) -> Owner {
         Owner::new(&self.network, &self.container_id, &self.ifname)
     }
@@ -299,7 +300,8 @@ impl Cache {
     fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {
         let bytes =
             attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
-        // libcni reads every file in `results`, so the temporary file must be outside.
+        // Go's libcni takes every file in `results` for a saved result, so keep the temporary file in the parent
+        // directory.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
         // Like libcni, skip fsync: after a power failure the containers are gone, so their results are not needed.
         file::replace(path, &temporary, &bytes, Access::Private, Durability::Volatile)

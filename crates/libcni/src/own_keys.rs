@@ -24,7 +24,8 @@ pub struct OwnKey {
     pub name: &'static str,
     /// What is lost if the key is ignored.
     pub purpose: Purpose,
-    /// The value with which cnm's plugin behaves like the other project's plugin.
+    /// The value that turns the key's feature off. With this value, it does no harm if another project's plugin ignores
+    /// the key.
     neutral: Option<&'static str>,
 }
 
@@ -60,7 +61,7 @@ impl OwnKey {
         Self { plugin, name, purpose, neutral: None }
     }
 
-    /// Sets the value with which the key does not need cnm's plugin.
+    /// Sets the key's neutral value, which turns its feature off. A network with that value does not need cnm's plugin.
     const fn unless(self, neutral: &'static str) -> Self {
         Self { neutral: Some(neutral), ..self }
     }

@@ -88,8 +88,9 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Returns the request for ADD: [`PluginChain::request`] plus the keys that make cnm's plugins treat ports and
-    /// addresses as Docker and podman do.
+    /// Returns the request for ADD: [`PluginChain::request`] plus up to two cnm-specific keys. One makes `portmap` fail
+    /// if it cannot publish a port. The other, for Docker and podman, keeps a static IP from moving the position at
+    /// which `host-local` searches for the next free address.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {
@@ -257,9 +258,11 @@ pub fn join_errors(errors: &[Error]) -> Error {
     Error::new(code, errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
-/// Whether DEL has only refused the same invalid configuration as ADD. The plugin then has nothing to undo.
+/// Whether the DEL after a failed ADD has failed with the same configuration error as that ADD. The plugin has then
+/// created nothing, so DEL's error need not be reported.
 fn repeats_refusal(add_error: &Error, del_error: &Error) -> bool {
-    // A misspelt IPAM type has the generic code 999, as in the reference plugins.
+    // Recognise a misspelt IPAM type by its message: that error has only the generic code 999, as in the reference
+    // plugins.
     let is_refusal = add_error.msg.contains("failed to find plugin")
         || matches!(
             add_error.code,

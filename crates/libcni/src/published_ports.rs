@@ -15,8 +15,8 @@ use crate::cache::Cache;
 use crate::configuration::{Directory, NetworkConfig, read_directory};
 use crate::plugin_kind::PluginKind;
 
-/// Has a file for each network whose `acceptPublishedPorts` was changed while containers ran. The file holds the last
-/// applied value, which stays in force if the network's file becomes unreadable.
+/// The directory with a file for each network whose `acceptPublishedPorts` was changed while containers ran. The file
+/// holds the last applied value, which stays in force if the network's configuration file becomes unreadable.
 pub const APPLIED_VALUES: &str = "/run/cnm-published-ports";
 
 /// Returns a network's `acceptPublishedPorts`, or `None` if the key is not set.
@@ -71,7 +71,8 @@ impl CurrentNetworks {
         certainty
     }
 
-    /// Returns the value of the network's newest container, unless a repair has applied another value since then.
+    /// Returns a network's last known `acceptPublishedPorts`: the value with which its newest container was connected,
+    /// or the value that a repair has applied since then.
     fn last_known_value(&mut self, network: &NetworkConfig, directory: &Path, cache: &Cache) -> Option<Json> {
         let saved = self.saved.entry(network.name.clone());
         let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
@@ -84,7 +85,7 @@ impl CurrentNetworks {
         if applied_at <= newest.saved_at {
             return setting_of(&newest.network);
         }
-        // A damaged record keeps the ports closed.
+        // Treat a damaged file as `"acceptPublishedPorts": false`, which is the safe value.
         match fs::read_to_string(&record).unwrap_or_default().trim() {
             "null" => None,
             text => Some(Json::Bool(text == "true")),

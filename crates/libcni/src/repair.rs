@@ -1,7 +1,11 @@
-//! Calls CHECK of the plugins for one attachment, and REPAIR of those that find a difference.
+//! Checks and repairs one attachment.
 //!
-//! The plugins of cnm are called only for an endpoint with its mark. That they are installed does not mean that the
-//! runtime calls them.
+//! Each plugin's CHECK compares the kernel's state with the saved result. If CHECK reports a difference, the plugin is
+//! called again with REPAIR, a command that cnm adds to CNI.
+//!
+//! cnm's plugins are not called for a link that lacks cnm's mark, the name or alias by which cnm recognises its links.
+//! Even if cnm's plugins are installed, the container's runtime may use other plugins, whose DEL would not remove what
+//! cnm has restored.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::ACCEPT_PUBLISHED_PORTS;
@@ -16,28 +20,29 @@ use crate::plugin_kind::PluginKind;
 use crate::published_ports::{Certainty, record_applied_value, setting_of};
 use crate::runtime::Runtime;
 
-/// What is done with an attachment.
+/// Selects what a repair checks, and when it calls a plugin's REPAIR command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RepairMode {
-    /// Only CHECK.
+    /// Calls only CHECK, and changes nothing.
     DryRun,
-    /// REPAIR follows a CHECK that finds a difference.
+    /// Calls a plugin's REPAIR only if its CHECK has failed.
     #[default]
     Differences,
-    /// REPAIR follows every CHECK. It upgrades what an older version has created, which CHECK accepts.
+    /// Calls REPAIR of cnm's plugins even if CHECK succeeds. An upgrade needs this: CHECK accepts the state that an
+    /// older version has created, and only REPAIR converts that state.
     Everything,
-    /// Like `Differences`, but nothing inside of the sandbox is compared, and only the plugins of cnm are called.
+    /// Like `Differences`, but checks only the host's network namespace, and calls only cnm's plugins.
     HostOnly,
 }
 
-/// What the plugins have found and done.
+/// The outcome of the plugins' CHECK and REPAIR calls for one attachment.
 #[derive(Debug, Default)]
 pub struct RepairReport {
-    /// Why CHECK was not called.
+    /// The reason why CHECK was skipped for some or all plugins.
     pub not_checked: Option<String>,
-    /// The first difference of each plugin that has repaired it, or would.
+    /// The CHECK errors that were repaired, or that a dry run has found. Each plugin reports only its first difference.
     pub differences: Vec<Error>,
-    /// What cannot be repaired, and why.
+    /// The errors for the differences that could not be repaired.
     pub errors: Vec<Error>,
     /// Whether the runtime is disconnecting the container, or has done so.
     pub is_disconnected: bool,
@@ -61,7 +66,8 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The namespace at the saved path may belong to another container.
+        // The link was moved to another namespace, so the namespace at the saved path may belong to another container.
+        // Repair only the host's side.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
@@ -69,7 +75,8 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
-    // Only the DEL of cnm's driver removes what was restored while the runtime was disconnecting the container.
+    // A repair can race with the runtime's DEL. cnm's driver then removes the restored state, but another project's
+    // driver would leave it behind. So skip the container if such a driver will execute the DEL.
     if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
@@ -87,19 +94,22 @@ pub fn repair(
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
-    // Without a link, nothing proves that the PID in the namespace's path still belongs to the container.
+    // A path like `/proc/PID/ns/net` may lead to another container, because PIDs are reused. Only the container's link
+    // proves that the path is right, and drivers like `none` create no link.
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
     for plugin in &network.plugins {
-        // Outdated accept rules would open a restored port.
+        // Do not restore published ports after the repair of `firewall` has failed: its outdated accept rules could
+        // expose a port that should be closed.
         if has_firewall_failed && plugin.kind() == PluginKind::Portmap {
             continue;
         }
 
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.name);
-        // The driver of another project would call any IPAM plugin.
+        // Skip cnm's plugins if another project's plugin has connected the container. Skip another project's driver if
+        // it uses a third-party IPAM plugin, because only cnm's drivers can be told not to call that IPAM plugin.
         let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());
@@ -113,7 +123,9 @@ pub fn repair(
         }
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
-        // A broken or missing file must not open the ports that it has closed since the container was started.
+        // If the network's file is missing or invalid, the saved `acceptPublishedPorts` may be outdated: the
+        // administrator may have closed the ports since. So if closed ports are the only difference, do not reopen
+        // them.
         let is_uncertain = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
         if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
             continue;
@@ -124,7 +136,8 @@ pub fn repair(
             report.errors.extend(difference);
         } else if difference.is_some() || (is_own && mode == RepairMode::Everything) {
             if lock.is_none() {
-                // The driver's DEL waits for the lock, and then removes what was restored. It may have come first.
+                // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores. DEL
+                // may also have run before the lock was taken, so check again that the attachment is unchanged.
                 lock = Some(lock_endpoint(&attachment.owner())?);
                 let is_same = locator.locate(attachment).link_state == endpoint.link_state;
                 if !is_same || runtime.cache.read_again(attachment) != saved {
@@ -161,19 +174,20 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
     chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
-/// Whether another project's plugin has the place of cnm's driver. A plugin like flannel does not: it calls a driver.
+/// Whether the network's driver, like `bridge`, resolves to another project's binary in `CNI_PATH`. A meta plugin like
+/// flannel does not count, because it only delegates to a driver.
 fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
     let driver = network.main_plugin();
     driver.kind().always_creates_link() && runtime.find_foreign_plugin(&driver.name).is_some()
 }
 
-/// Whether a plugin delegates to an IPAM plugin that neither cnm nor the reference plugins have.
+/// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.
 fn has_foreign_ipam(plugin: &Plugin) -> bool {
     let kind = plugin.ipam().and_then(|ipam| ipam.kind());
     kind.is_some_and(|kind| !matches!(kind, PluginKind::Dhcp | PluginKind::HostLocal | PluginKind::Static))
 }
 
-/// Why the plugins of cnm are not called for an endpoint without a mark.
+/// Returns the reason, for the user, why an attachment that cnm does not recognise as its own was not checked.
 fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() { "its ADD has not ended" } else { "another project's plugin has connected it" }
 }
@@ -196,7 +210,8 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     Ok(None)
 }
 
-/// Calls REPAIR of one plugin. Returns the `difference` that its CHECK has found, if that is gone.
+/// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, if that has failed. It is returned as
+/// repaired once a second CHECK succeeds.
 fn repair_plugin(
     chain: &PluginChain<'_>,
     plugin: &Plugin,

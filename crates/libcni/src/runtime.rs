@@ -1,5 +1,5 @@
-//! The directories that `cnm` uses like a container runtime (configurations, plugins, results), and the execution of
-//! plugins.
+//! Finds and executes CNI plugins as a container runtime does. Also locates and locks the runtime's files: network
+//! configurations and saved results.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -23,21 +23,21 @@ use crate::warning::{Warning, WarningHandler};
 
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
-/// The default of `CNI_PATH`: where containerd, podman, nerdctl and the packages of Debian have plugins.
+/// The default of `CNI_PATH`: the plugin directories of containerd, podman, nerdctl and Debian's packages.
 pub const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
 
-/// The directories of configurations, plugins and results.
+/// The context for calling CNI plugins: the directories with network configurations, plugins and saved results.
 #[derive(Debug, Clone)]
 pub struct Runtime {
-    /// `NETCONFPATH`.
+    /// `NETCONFPATH`: the directory with the network configurations.
     pub config_dir: PathBuf,
     /// `CNI_PATH`: directories, separated by `:`.
     pub path: String,
     /// The saved results.
     pub cache: Cache,
-    /// See [`Runtime::batched`].
+    /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
-    /// See [`Runtime::with_warning_handler`].
+    /// The function that receives warnings. [`Runtime::with_warning_handler`] sets it.
     warning_handler: Option<WarningHandler>,
 }
 
@@ -100,8 +100,8 @@ impl Runtime {
         }
     }
 
-    /// A copy for a command that visits many containers or networks. It keeps a process of each plugin of cnm until it
-    /// is dropped.
+    /// Returns a copy of the runtime that reuses one process for the calls of each cnm plugin, except ADD and DEL. This
+    /// speeds up commands that visit many containers or networks. The processes run until the copy is dropped.
     #[must_use]
     pub fn batched(&self) -> Self {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
@@ -119,7 +119,7 @@ impl Runtime {
     /// Finds the executable of a plugin.
     ///
     /// # Errors
-    /// If no directory of `CNI_PATH` has it.
+    /// If no directory of `CNI_PATH` has the plugin.
     pub fn find(&self, plugin: &Plugin) -> Result<PathBuf, Error> {
         delegate::find(&self.path, &plugin.name).map_err(|error| match own_plugins() {
             Ok(program) if program.exists() => {
@@ -160,7 +160,7 @@ impl Runtime {
         output.map_err(|error| error.context(format!("{} ({command})", plugin.name)))
     }
 
-    /// The environment of a plugin.
+    /// Returns the `CNI_*` environment variables for a plugin call.
     pub(crate) fn variables<'a>(
         &'a self,
         command: &'a str,
@@ -176,7 +176,7 @@ impl Runtime {
         ]
     }
 
-    /// Whether the installed plugin of this type is one of cnm.
+    /// Whether the installed plugin of this type is cnm's. Only cnm's plugins can list their configuration keys.
     pub fn is_own_plugin(&self, kind: &str) -> bool {
         self.keys_of(kind).is_some()
     }
@@ -200,8 +200,8 @@ impl Runtime {
         }
     }
 
-    /// Prevents that other `cnm` commands create or remove networks, until the returned file is closed. Creates the
-    /// directory of the networks if it does not exist.
+    /// Locks the configuration directory, so that no other `cnm` command creates or removes a network until the
+    /// returned file is closed. Creates the directory if it is missing.
     ///
     /// # Errors
     /// If the directory cannot be created, or another command has the lock for too long.
@@ -213,21 +213,21 @@ impl Runtime {
         Ok(file)
     }
 
-    /// All attachments. Reports a warning for each file that is not valid.
+    /// Reads all saved attachments, and warns of each invalid file.
     pub fn attachments(&self) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read()?;
         self.warn_of_invalid_files(&content.invalid_files);
         Ok(content.attachments)
     }
 
-    /// The attachments to one network. Reads only their files.
+    /// Reads the saved attachments of one network, without reading the other networks' files.
     pub fn attachments_to(&self, network: &str) -> Result<Vec<Attachment>, Error> {
         let content = self.cache.read_network(network)?;
         self.warn_of_invalid_files(&content.invalid_files);
         Ok(content.attachments)
     }
 
-    /// All attachments, or `None` if only root can read them. Then it reports a warning.
+    /// Reads all saved attachments. If the user is not root and cannot read them, warns and returns `None`.
     ///
     /// # Errors
     /// If root cannot read the files.
@@ -242,19 +242,20 @@ impl Runtime {
     }
 }
 
-/// Locks a network until the returned file is closed: shared to connect a container, exclusively to remove the network
-/// or what is left in it. A command that also locks a sandbox must lock the network first.
+/// Locks a network until the returned file is closed. Connecting a container needs a shared lock; removing the network
+/// or its stale state needs an exclusive lock. To avoid deadlocks, a command that also locks a sandbox must lock the
+/// network first.
 ///
 /// # Errors
-/// Code 11 if another command has the lock for too long.
+/// Code 11 (try again later) if another command has the lock for too long.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
     lock::lock_network(name, mode).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
 }
 
-/// The executable with all plugins, which `cargo install` puts beside `cnm`.
+/// Returns the path of `cnm-plugins`, the multicall binary with all plugins, which `cargo install` puts next to `cnm`.
 ///
 /// # Errors
-/// If the kernel does not report where `cnm` is.
+/// If the path of the running binary cannot be read.
 pub fn own_plugins() -> io::Result<PathBuf> {
     std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
 }
@@ -264,16 +265,19 @@ pub fn is_rootless_podman() -> bool {
     std::env::var("_CONTAINERS_ROOTLESS_UID").is_ok_and(|user| !matches!(user.as_str(), "" | "0"))
 }
 
-/// Where libcni and the plugins save their files. Rootless podman mounts a directory of the user over `/run`, and
-/// deletes it with its network namespace.
+/// Returns the directory in which libcni and the plugins save their state.
+///
+/// Rootless podman cannot write to `/var/lib/cni`, so `/run/cni` is used there. podman mounts a user-owned directory
+/// over `/run`, and deletes that directory together with its network namespace.
 pub fn state_directory() -> &'static Path {
     Path::new(if is_rootless_podman() { "/run/cni" } else { "/var/lib/cni" })
 }
 
-/// The usual directories of plugins. The directory of `cnm` comes first if it has plugins.
+/// Returns the default `CNI_PATH`. The directory of the running `cnm` binary comes first if it contains plugins.
 fn default_path() -> String {
     let program = std::env::current_exe().ok();
-    // `host` and `bridge` are also names of other programs in /usr/bin, but `host-local` is not.
+    // Recognise a plugin directory by `host-local`. Names like `host` and `bridge` would also match unrelated programs
+    // in /usr/bin.
     let own = program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
     own.and_then(Path::to_str).map_or_else(|| PLUGINS.to_owned(), |own| format!("{own}:{PLUGINS}"))
 }

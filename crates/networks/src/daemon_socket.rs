@@ -69,7 +69,7 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
     ]
 }
 
-/// What [`OnDemandDaemon::probe`] has found.
+/// The result of [`OnDemandDaemon::probe`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probe {
     /// The daemon answers, or is not needed.

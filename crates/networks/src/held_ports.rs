@@ -71,8 +71,8 @@ pub fn mapping_field<'a>(mapping: &'a Value, key: &str) -> &'a Value {
     fields.rfind(|(name, _)| same_key(name, key)).map_or(&Value::Null, |(_, value)| value)
 }
 
-/// Returns the indexes of the attachments that may be waiting for a host port, because an older attachment publishes
-/// the same port number. The oldest waiting attachment comes first.
+/// Returns the indexes of the attachments that publish the same host port number as an older attachment, oldest first.
+/// Only one container gets a port's connections, so these attachments may be waiting for the port to become free.
 pub(crate) fn waiting(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
     let mut indexes = Vec::from_iter((0..attachments.len()).filter(|&index| !mappings(&attachments[index]).is_empty()));
     indexes.sort_by_cached_key(|&index| runtime.cache.saved_at(&attachments[index]));

@@ -1,5 +1,5 @@
-//! Handles Docker's calls to the IPAM driver. Each host assigns addresses from its own host subnet, like
-//! `vxlan-overlay`.
+//! Handles Docker's calls to the IPAM driver. Each host assigns addresses from its own range of the overlay's subnet
+//! (its host subnet), like `vxlan-overlay`.
 //!
 //! Docker requests an address before the container has a network namespace. So the address is first reserved in
 //! `host-local` under a placeholder container id. `Join` transfers it to the container, and `DeleteEndpoint` transfers
@@ -82,8 +82,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         disconnect_earlier_holder(runtime, &network, address)?;
     }
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // A placeholder may still hold the address if a `ReleaseAddress` call was lost. Releasing it is safe: if two
-    // containers start with the same address, `Join` refuses the second.
+    // If a `ReleaseAddress` call was lost, the address is still reserved under a placeholder container id. Releasing it
+    // is safe: if two containers start with the same address, `Join` refuses the second.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
@@ -119,10 +119,10 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
     disconnect(runtime, network, &holder)
 }
 
-/// `ReleaseAddress`: deletes the placeholder's reservation of an address.
+/// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // A network without a saved name has never had a container, so Docker is only releasing the unreserved gateway
-    // address.
+    // Skip a network without a saved name: the first container saves the name, so this network has had no container.
+    // Docker is then only releasing the gateway's address, which the driver has never reserved.
     if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
@@ -133,8 +133,8 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address if a placeholder holds it. The caller must hold the network's lock, so that no other container
-/// takes the address before the intended one.
+/// Releases an address if it is reserved under a placeholder container id. The caller must hold the network's lock, so
+/// that no other container takes the address before the intended container does.
 pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     match host_local::find_container(&network.name, address)? {
         Some(holder) if holder.starts_with(PLACEHOLDER) => {
@@ -144,7 +144,8 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     }
 }
 
-/// Reserves an address for a placeholder until Docker calls `ReleaseAddress`. The caller must hold the network's lock.
+/// Reserves an address under a placeholder container id until Docker calls `ReleaseAddress`. The caller must hold the
+/// network's lock.
 ///
 /// # Errors
 /// If another container has the address.

@@ -16,8 +16,8 @@ use crate::messages::parse;
 const SOCKET: &str = "/run/docker.sock";
 /// The API timeout while Docker or a user waits for cnm. Docker responds within milliseconds, except while it starts.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// The API timeout after the driver has answered Docker's call. A starting Docker responds only after it has started
-/// all containers.
+/// The API timeout after the driver has answered Docker's call, when nobody waits for the driver. It is long, because a
+/// starting dockerd responds only after it has started all containers.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A network, as Docker describes it.

@@ -20,7 +20,8 @@ use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 
-/// The index that Docker appends to an interface prefix. It is always 0, because each endpoint gets a unique prefix.
+/// The last character of every interface name. Docker builds the name from the driver's prefix and a counter for that
+/// prefix. The counter is always 0, because each endpoint gets a unique prefix.
 const NUMBER: char = '0';
 /// How often to check, while waiting for a container's namespace, that Docker has not deleted the endpoint.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);

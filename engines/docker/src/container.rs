@@ -108,8 +108,8 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Save the attachment last. Until then it counts as new, so `cnm check` waits for this update, or repeats it if
-    // this process is killed.
+    // Save the attachment last. As long as its file lacks the container's names, `cnm check` knows that this update is
+    // unfinished: it waits for the update, or repeats it if this process is killed.
     runtime.cache.write(&attachment).and(repaired)
 }
 

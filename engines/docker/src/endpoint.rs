@@ -64,13 +64,15 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
         .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
 
-    // Docker sets sysctls only for an interface that it moves into the container itself.
+    // Let the plugin `tuning` set the endpoint's sysctls. Docker sets them only for an interface that it moves into the
+    // container itself.
     let network = match sysctls.filter(|sysctls| !sysctls.is_empty()) {
         Some(sysctls) => with_sysctls(runtime, network, &sysctls)?,
         None => network,
     };
 
-    // Lock exclusively, so that no other container takes the address between the placeholder's release and ADD.
+    // The address is reserved under a placeholder container id, and must be released before ADD can assign it. Lock
+    // exclusively, so that no other container takes the address in between.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {

@@ -152,8 +152,11 @@ fn check_subnets_are_free(
     }
 }
 
-/// Fails if the `joined` overlay restricts outbound traffic by an option that the user has not `stated` to Docker.
-/// Docker's own gateway and resolver would silently bypass the restriction.
+/// Fails if an existing overlay restricts outbound traffic by an option that the user has not repeated in
+/// `docker network create`. `joined` has the overlay's settings, and `stated` has the command's.
+///
+/// Docker's containers bypass such a restriction through Docker's own gateway and resolver, so the user must state the
+/// option explicitly.
 fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
     let name = &joined.name;
     if stated.internal {

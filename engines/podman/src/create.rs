@@ -18,8 +18,8 @@ use serde_json::Value;
 use crate::document::NetworkDocument;
 use crate::rootless::check_driver;
 
-/// The label on networks that docker compose creates. Such networks always ask for container DNS, because podman's
-/// Docker-compatible API turns `dns_enabled` off for third-party drivers.
+/// The label on networks that docker compose creates. The driver always tries to enable container DNS for these
+/// networks. It cannot rely on `dns_enabled`, which podman's Docker-compatible API turns off for third-party drivers.
 const COMPOSE: &str = "com.docker.compose.network";
 /// The prefix of labels that are treated as driver options. podman's Docker-compatible API passes labels to third-party
 /// drivers, but no options.

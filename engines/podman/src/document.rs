@@ -37,8 +37,8 @@ impl NetworkDocument {
     /// Sets the subnets from which `host-local` assigns the addresses.
     pub(crate) fn set_subnets(&mut self, subnets: &[NewSubnet]) {
         self.0["subnets"] = subnets.iter().map(subnet_json).collect();
-        // Declare `dhcp`, so that podman does not assign addresses itself: it does not know which addresses other hosts
-        // and runtimes use.
+        // Tell podman that the IPAM driver is `dhcp`, although `host-local` assigns the addresses. Otherwise podman
+        // would assign addresses itself, without knowing which addresses other hosts and runtimes use.
         self.0["ipam_options"] = json!({IPAM_DRIVER: "dhcp"});
     }
 }

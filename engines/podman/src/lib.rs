@@ -72,7 +72,8 @@ fn read_input() -> Result<Vec<u8>, Error> {
     Ok(input)
 }
 
-/// Blocks signals, so that Ctrl-C ends only the running plugin. The driver then undoes what was done.
+/// Blocks termination signals in this process. Ctrl-C then ends only the running plugin, and the driver survives to
+/// roll back the unfinished change.
 fn block_signals() -> Result<(), Error> {
     system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
 }

@@ -3,6 +3,8 @@
 //! The saved path of a network namespace is only a hint: `/proc/PID/ns/net` belongs to another process after a reboot,
 //! and Apptainer's path exists only in Apptainer's mount namespace. So this module searches for the endpoint's link.
 //! The link shows whether the container exists, where its namespace is, and whether cnm has connected it.
+//!
+//! A link that cnm has created carries a mark: a name or alias that identifies the attachment. It is not an fwmark.
 
 mod namespace;
 mod traces;
@@ -36,9 +38,10 @@ pub enum NetnsState {
 /// Whether an attachment's link exists in the kernel, and who has created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// The link has cnm's mark, so cnm's driver will execute the attachment's DEL.
+    /// The link has cnm's mark, a name or alias that identifies the attachment. So cnm manages the link, and cnm's
+    /// driver will execute the attachment's DEL.
     Marked,
-    /// The veth pair has cnm's mark, but the container's end was moved to a namespace that cnm cannot enter.
+    /// The veth pair belongs to cnm, but the container's end was moved to a namespace that cnm cannot enter.
     Moved,
     /// The attachment is ending: DEL has begun to delete its link, or a later ADD has replaced the link.
     Leaving,
@@ -76,7 +79,7 @@ pub struct Endpoint {
 #[derive(Debug, Default)]
 pub struct Locator {
     namespaces: OnceLock<Vec<Namespace>>,
-    /// The ids of the namespaces that the kernel is not deleting. `None` if they are unknown.
+    /// The nsids of the network namespaces that are alive, rather than being deleted. `None` if they are unknown.
     live_ids: OnceLock<Option<HashSet<i32>>>,
 }
 
@@ -117,7 +120,7 @@ impl Locator {
         };
 
         // Stop here if the container is still starting, ADD has not saved a result yet, or the namespace is unreadable.
-        // The link then counts as foreign, so that callers leave it alone.
+        // The link is then reported as `Foreign`, like another project's link, so that callers leave it alone.
         let is_unreadable = matches!(saved, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
             return unexamined;
@@ -275,8 +278,9 @@ fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
         return LinkState::Foreign;
     }
 
-    // A changed MAC address suggests that a later ADD has recreated the veth. An administrator may also change the MAC
-    // address, so the IP addresses in the veth's alias must differ, too.
+    // A MAC address that differs from the saved result suggests that a later ADD has recreated the veth. But an
+    // administrator may also change a MAC address. So also compare the container's IP addresses, which ADD records in
+    // the veth's alias.
     let has_other_mac = attachment.interfaces().any(|(name, mac, _)| name == veth.name && mac != veth.mac);
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;

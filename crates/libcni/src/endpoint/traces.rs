@@ -1,4 +1,7 @@
-//! Recognises the link of an attachment in a sandbox, by its mark or by what the saved result says about it.
+//! Recognises an attachment's link in a sandbox.
+//!
+//! cnm's links have a mark: a name or alias that identifies the attachment. Other links are recognised by their traces
+//! in the saved result: the interface name, the MAC address and the IP addresses.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -36,10 +39,11 @@ impl<'a> Traces<'a> {
         }
     }
 
-    /// Returns the endpoint if `namespace` contains a link with the attachment's mark.
+    /// Returns the endpoint if `namespace` contains a link whose mark (its name or alias) identifies this attachment.
     pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
-        // ADD assigns an nsid to every sandbox. A namespace without an nsid may belong to a nested host, like a kind
-        // node, whose links can have the same marks.
+        // Ignore namespaces without an nsid: ADD assigns an nsid to every sandbox, so they are not this host's
+        // sandboxes. They may belong to a nested host, like a kind node, whose own cnm can give its links the same
+        // names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
@@ -69,8 +73,11 @@ impl<'a> Traces<'a> {
         Ok(similar)
     }
 
-    /// Whether a link in the sandbox `id`, or its veth peer, has another attachment's mark. With Multus such a mark
-    /// proves nothing, because Multus calls cnm with another network name.
+    /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
+    /// link's sandbox.
+    ///
+    /// With Multus, a different alias proves nothing, because Multus calls cnm with another network name than the
+    /// runtime has saved.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -92,7 +99,8 @@ impl<'a> Traces<'a> {
             _ => self.has_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
         namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
-        // DEL gets no path, because the link may belong to a newer container with the same addresses.
+        // Clear the namespace path, so that DEL cannot delete this link. The link may belong to a newer container with
+        // the same addresses.
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
@@ -107,8 +115,8 @@ impl<'a> Traces<'a> {
         }
 
         endpoint.link_state = LinkState::Missing;
-        // A link like a macvlan leaves no trace on the host. It may still use its addresses in a nested namespace
-        // without a process, which the search cannot see.
+        // Unlike a veth, a link like a macvlan has no peer on the host that shows whether it exists. It may have moved
+        // to a namespace without a process, which the search cannot see. So assume that its addresses are still in use.
         endpoint.is_in_use = !is_process_path && !self.had_veth;
         let Some(saved) = saved else {
             endpoint.forget_netns();

@@ -65,7 +65,7 @@ impl PortmapConf<'_> {
         self.0.flag("ingress").unwrap_or_default()
     }
 
-    /// Whether only packets that match additional conditions are forwarded to the containers.
+    /// Whether `conditionsV4` or `conditionsV6` restricts which packets are forwarded to the published ports.
     pub fn has_conditions(&self) -> bool {
         ["conditionsV4", "conditionsV6"].iter().any(|key| self.0.list(key).is_ok_and(|list| !list.is_empty()))
     }

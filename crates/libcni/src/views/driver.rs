@@ -53,7 +53,7 @@ impl NetworkConfig {
 }
 
 impl<'a> DriverConf<'a> {
-    /// The bridge that the configuration names. [`NetworkConfig::bridge_name`] also knows the defaults.
+    /// The value of the key `bridge`, if it is set. [`NetworkConfig::bridge_name`] falls back to the default name.
     pub fn bridge(&self) -> Option<&'a str> {
         self.0.text("bridge").ok()?
     }

@@ -1,7 +1,8 @@
-//! The keys of the plugin `vxlan-overlay`, as they are written.
+//! Read-only access to the `vxlan-overlay` keys in a network's configuration file.
 //!
-//! The plugin's parser cannot replace this view: it needs a container's request, and asks the kernel and
-//! `overlay-agent` for the underlay, the MTU and the host subnets.
+//! The plugin has its own parser for these keys, but `cnm` cannot reuse it to read a file. That parser needs a CNI
+//! request, and it queries the kernel and `overlay-agent` to fill in the underlay interface, the MTU and this host's
+//! address ranges. This module returns only what the file says.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,7 @@ pub struct OverlaySettings {
     pub mtu: Option<u32>,
     /// The subnets of the whole overlay.
     pub subnets: BTreeSet<IpNet>,
-    /// The prefix length of the host subnets, for each subnet that has `hostPrefix`.
+    /// The value of `hostPrefix` for each subnet that sets it: the prefix length of the range that each host gets.
     pub host_prefixes: BTreeMap<IpNet, u8>,
     /// Whether WireGuard encrypts the tunnels.
     pub encrypted: bool,

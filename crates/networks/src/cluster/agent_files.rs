@@ -1,4 +1,7 @@
 //! Writes the configuration file of `overlay-agent`, and reads the agent's state files.
+//!
+//! A seed is a host that the agent contacts first, to learn the other hosts. A claim is this host's reservation of a
+//! host subnet, the range of an overlay's subnet from which this host assigns addresses.
 
 use std::fs;
 use std::net::IpAddr;
@@ -24,13 +27,16 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
     write(&configuration(token))
 }
 
-/// Writes the configuration of a cluster's first host. The leading comment keeps [`seeds_if_unedited`] from mistaking
-/// the file for the work of `cnm cluster join`.
+/// Writes the agent's configuration for `cnm cluster init`.
+///
+/// The file begins with a comment, so that [`seeds_if_unedited`] can tell it from a file of `cnm cluster join`. A later
+/// join may overwrite only the latter.
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write(&format!("# Written by `cnm cluster init`.\n\n{}", configuration(token)))
 }
 
-/// Adds the seeds that the configuration lacks. The rest of the file stays as it is.
+/// Adds the missing addresses to `seeds`, the hosts that the agent contacts first. The rest of the configuration file
+/// is unchanged.
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
     let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("{CONFIG_FILE} is not plain TOML")))?;
@@ -50,12 +56,13 @@ pub(super) fn remembers_hosts() -> bool {
     saved_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
 }
 
-/// Returns the names of the networks in which the agent has claimed host subnets.
+/// Returns the names of the overlays in which the agent has reserved address ranges (host subnets) for this host.
 pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, name)| name)
 }
 
-/// Whether the agent has claimed host subnets in a network, and has saved the network's options with the claim.
+/// Whether the agent's state files have this host's claim (its reserved host subnets) in an overlay, and that claim
+/// includes the overlay's driver options.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
     let mut claims = saved_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
     claims.any(|claimed| claimed["name"] == network && claimed["options"].is_object())
@@ -69,7 +76,8 @@ pub(super) fn delete_claim(network: &str) {
     }
 }
 
-/// Returns the state file and the network name of each of this host's claims.
+/// Returns the state file and the network name of each claim, which is this host's reservation of host subnets in one
+/// overlay.
 fn claims() -> impl Iterator<Item = (PathBuf, String)> {
     saved_files()
         .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))

@@ -1,5 +1,9 @@
 //! Asks `overlay-agent` how the other hosts define an overlay, so that the same command creates the same network on
 //! each host.
+//!
+//! An overlay's definition consists of the settings that all hosts must share, like its subnets, VNI and options. The
+//! agents distribute the definitions to every host. Each host also claims (reserves) host subnets: the ranges of the
+//! overlay's subnets from which it assigns addresses.
 
 use std::net::IpAddr;
 
@@ -114,7 +118,8 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     response.map_or(true, |response| response.network.is_some())
 }
 
-/// Whether this host has claimed host subnets in a network. A claim can outlive the network's configuration file.
+/// Whether this host has reserved address ranges (host subnets) in an overlay. The reservation can outlive the
+/// network's configuration file.
 pub fn is_claimed(name: &str) -> bool {
     agent_files::claimed_networks().any(|claimed| claimed == name)
 }
@@ -195,8 +200,8 @@ fn set_missing_option(new: &mut NewNetwork, name: &str, value: String) {
     }
 }
 
-/// Advertises a network that was just created. If its settings differ from the cluster's definition, it gets a higher
-/// version, which marks it as the newer definition.
+/// Advertises a new overlay's settings to the cluster. If they differ from the settings that the cluster knows under
+/// this name, their version number is incremented, so that other hosts can tell which settings are newer.
 pub fn define(network: &NetworkConfig) {
     let Some(new) = definition(network) else { return };
     let version = find(&new.name).map_or(1, |current| {

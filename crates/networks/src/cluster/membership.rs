@@ -1,4 +1,7 @@
 //! `cnm cluster`: writes the configuration of `overlay-agent`, starts it, and takes hosts out of the cluster.
+//!
+//! A host joins with a token, which contains the cluster's keys, the agents' port and some seeds. A seed is the address
+//! of a member that a new agent contacts first, to learn the other hosts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,7 +30,8 @@ use crate::store;
 
 /// How long the agent may need to start, and to get a response of another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `cnm cluster join` on a member waits for contact with a token's hosts before it adds them as seeds.
+/// How long `cnm cluster join` waits for the token's hosts to answer if this host is already a member. After that time,
+/// it adds their addresses to `seeds` in the agent's configuration.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,7 +71,8 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
             .with_details("`ip address show` lists this host's addresses"));
     }
 
-    // The agent uses the address from which it reaches its first seed.
+    // Write `--address` as the only entry of `seeds`. The agent advertises the source address of its route to the first
+    // seed, which is then this address.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -168,7 +173,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): that version's `init` writes the same file as `join`, but lists no other host as a seed.
+    // COMPAT(0.2.0): that version's `cnm cluster init` writes the same kind of file as `join`. So the file comes from a
+    // join only if `seeds` lists another host.
     Ok(!are_own_addresses(&seeds)?)
 }
 

@@ -1,4 +1,5 @@
-//! The built-in network `bridge`, whose subnet the host may need for something else.
+//! Explains subnet conflicts of the built-in network `bridge`, whose fixed subnet may overlap a subnet that the host
+//! already uses.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;
@@ -10,13 +11,15 @@ pub(crate) const NAME: &str = "bridge";
 /// The name of the built-in network's bridge device.
 const LINK: &str = "cnm0";
 
-/// Whether a network is the built-in `bridge`. `cnm network create --subnet` replaces it.
+/// Whether a network is the built-in `bridge`, which the user can replace with
+/// `cnm network create --subnet SUBNET bridge`.
 pub(crate) fn is_replaceable(network: &NetworkConfig) -> bool {
     network.name == NAME && network.is_built_in()
 }
 
-/// Replaces the advice of a plugin's error if the built-in `bridge` overlaps a subnet of the host: it has no file that
-/// could be edited.
+/// If the built-in network `bridge` overlaps one of the host's subnets, makes a plugin's error advise
+/// `cnm network create --subnet`. The plugin's own advice does not help, because a built-in network has no file to
+/// edit.
 pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
     if !is_replaceable(network) {
         return error;

@@ -1,7 +1,7 @@
-//! Whether the host has the addresses that a network uses for outgoing packets and published ports.
+//! Checks that the host has the IP addresses that a network configures for source NAT and for published ports.
 //!
-//! Plugins do not check that: an address may move between hosts, and a container runtime replaces containers whose
-//! CHECK fails.
+//! The plugins leave out this check on purpose. A floating IP address may be on another host for a while, and a failed
+//! CHECK would make the runtime replace the containers.
 
 use std::net::IpAddr;
 
@@ -17,9 +17,9 @@ use libcni::runtime::is_rootless_podman;
 /// Fails if the host lacks an address that the configuration names.
 ///
 /// # Errors
-/// Code 51, with the address.
+/// Code 51 (limited connectivity), with the missing address in the message.
 pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), NetworkError> {
-    // The network namespace of rootless podman is not the host.
+    // Skip the check in rootless podman's network namespace, where the host's addresses are not visible.
     if is_rootless_podman() {
         return Ok(());
     }
@@ -42,7 +42,8 @@ fn check_address(
     effect: &str,
 ) -> Result<(), NetworkError> {
     let Some(address) = address.filter(|address| !address.is_unspecified()) else { return Ok(()) };
-    // The route lookup does not find the addresses of a VRF, and the list lacks those like 127.0.0.2.
+    // Search the interfaces' addresses, and also look for a local route. Neither is enough alone: the route lookup
+    // misses addresses in a VRF, and no interface lists a local address like 127.0.0.2.
     let listed = Linux::open(None).and_then(|mut host| host.all_addresses(Netns::Host)).map_err(Error::from)?;
     if listed.iter().all(|(_, other)| other.addr() != address)
         && !linux::is_own_address(address).map_err(Error::from)?

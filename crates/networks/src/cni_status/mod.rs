@@ -1,4 +1,4 @@
-//! Whether sandboxes can be connected to a network now.
+//! Checks whether a network is ready for new containers, mainly by calling its plugins with CNI's STATUS command.
 
 pub(crate) mod default_bridge;
 pub(crate) mod host_addresses;
@@ -16,11 +16,13 @@ use crate::new_network::options::name_option;
 use crate::privileges::require_root;
 use crate::properties::forwarding_device;
 
-/// Checks a network and the host. Returns `false` if a plugin does not have STATUS: then it was only checked that the
-/// plugin exists and supports the network's version.
+/// Checks that a network and this host are ready for new containers.
+///
+/// Returns whether every plugin was called with STATUS. For a plugin that was not, this function has only checked that
+/// the plugin exists and supports the network's CNI version.
 ///
 /// # Errors
-/// The first problem.
+/// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
@@ -31,8 +33,8 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
     Ok(has_status)
 }
 
-/// Calls STATUS of the plugins. Returns `false` if one of them was not called, because it does not have STATUS, or
-/// without root.
+/// Calls STATUS of a network's plugins, and returns whether all of them were called. A plugin is skipped if it does not
+/// support STATUS, or if the user is not root.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready.
@@ -56,8 +58,10 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     Ok(all_called)
 }
 
-/// The configuration for GC or STATUS, which CNI has since 1.1.0. If the network has a lower version, the plugin gets
-/// 1.1.0 nevertheless. `None` if the plugin does not support that, or its IPAM plugin, which it calls.
+/// Builds a plugin's request for GC or STATUS.
+///
+/// These commands exist only since CNI 1.1.0, so a lower `cniVersion` is raised to 1.1.0 in the request. Returns `None`
+/// if the plugin or its IPAM plugin does not support that version.
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.
@@ -84,7 +88,8 @@ pub(crate) fn request_of_1_1_0(
     Ok(Some(request))
 }
 
-/// Whether a plugin has refused a network's configuration. Other errors name what is missing on the host.
+/// Whether a plugin's error means that the network's configuration is invalid, rather than that the host lacks
+/// something.
 pub(crate) fn is_invalid_configuration(error: &Error) -> bool {
     matches!(error.code, Code::InvalidConfig | Code::Decoding | Code::UnsupportedField)
 }
@@ -99,7 +104,8 @@ fn supported_versions(
     plugin: &Plugin,
     version: Version,
 ) -> Result<Vec<Version>, Error> {
-    // libcni sends these values, because some plugins require them for every command.
+    // Send dummy values for `CNI_NETNS` and `CNI_IFNAME`, like Go's libcni, because some plugins require these
+    // variables even for VERSION.
     let variables = ContainerVariables { netns: "dummy".into(), ifname: "dummy".into(), ..Default::default() };
     let answer =
         runtime.call(Command::Version.as_str(), plugin, &json!({"cniVersion": network.version}), &variables)?;

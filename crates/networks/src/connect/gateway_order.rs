@@ -1,7 +1,8 @@
 //! Orders the default routes of a container with several networks, so that the highest `--gw-priority` wins.
 //!
 //! Each network adds a default route, and the kernel uses the route with the lowest metric. A newly connected network
-//! gets the highest metric. Reordering only ever raises metrics, because CHECK accepts a raised metric.
+//! gets the highest metric. Reordering only ever raises metrics: the plugins' CHECK tolerates a higher metric than ADD
+//! has set, so it does not report the reordered routes as damage.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

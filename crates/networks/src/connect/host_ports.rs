@@ -1,6 +1,7 @@
 //! Checks that no process on the host and no other container uses a port that `cnm connect` is about to publish.
 //!
-//! The plugins cannot make this check, because podman and nerdctl bind the ports themselves before they call a plugin.
+//! The plugins cannot make this check: podman and nerdctl bind the ports themselves before they call a plugin, so every
+//! port would seem to be in use.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};

@@ -28,7 +28,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         if store::invalid_file_advice(runtime, network).is_some() {
             return missing;
         }
-        // A container may have the name of a network. Then only a container in the first place shows a swap.
+        // Detect swapped arguments: the second argument names a network. If a container has that name, too, the order
+        // may be right, so then also require that the first argument names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
@@ -64,7 +65,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
 /// Returns the advice to use the engine's command instead of cnm's `command`.
 fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     let Selector { network, sandbox, .. } = selector;
-    // The engines have no `check`, and a container must be connected before cnm can check it.
+    // Docker and podman have no `network check`. Suggest `network connect` instead, because cnm can check only a
+    // connected container.
     let command = if command == "check" { "connect" } else { command };
     format!(
         "{sandbox} is a {engine} container: use `{engine} network {command} {network} {sandbox}`, which works for the \

@@ -375,7 +375,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         return Err(difference.with_details("`cnm repair` restores the order"));
     }
 
-    // A rule that the administrator has written for the container is no fault of its connection.
+    // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain drops them by
+    // default. A rule that specifically drops them is the administrator's intention.
     let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), Ports::None);
     if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_by_default) {
         return Err(cut_off.error);

@@ -37,7 +37,7 @@ pub(crate) struct ResolvedSelector<'a> {
     pub container_id: String,
     /// The name of the sandbox or container. `None` if the command line has a path.
     pub container_name: Option<String>,
-    /// An interface of the container, if it was found in libcni's results.
+    /// The name of one of the container's interfaces. `None` unless the container was found in the saved results.
     container_ifname: Option<String>,
 }
 

@@ -53,8 +53,8 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     const HEADER: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
     for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
-        // The kernel receives the burst as a duration, which is rounded. So add two microseconds of traffic as a
-        // margin.
+        // The kernel stores the burst as the time needed to send it at the configured rate, and that time is rounded.
+        // So add two microseconds of traffic as a margin.
         let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
         if rate != 0 && burst < needed {
             let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))

@@ -128,7 +128,8 @@ fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Advertises a new overlay to the cluster, and joins its ingress. Warns if another kind of network hides an overlay.
+/// Advertises a new overlay to the cluster, and lets this host publish the overlay's ingress ports. Warns if the new
+/// network has the name of one of the cluster's overlays, but another driver.
 fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
     let name = &network.name;
     definitions::define(network);

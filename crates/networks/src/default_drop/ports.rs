@@ -1,4 +1,8 @@
-//! Says which published ports cnm opens in firewalls that drop by default.
+//! Reports which published ports are open or closed in other programs' firewalls, and how to change that.
+//!
+//! A firewall like ufw drops forwarded packets by default, which includes packets to published ports. A port is "open"
+//! if cnm has added an accept rule for it to the firewall's chain. It is "closed" if the administrator must allow it.
+//! The setting `acceptPublishedPorts` chooses between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,31 +20,35 @@ use system::message::short_list;
 
 use crate::cluster::agent;
 
-/// How many ports a sentence lists.
+/// The maximum number of ports that a message lists.
 const PORTS_IN_TEXT: usize = 20;
-/// The container's port of an ingress port, if `overlay-agent` does not say it.
+/// The placeholder for an ingress port's container port, if `overlay-agent` does not report that port.
 const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program that drops forwarded packets by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct DefaultDropChain {
-    /// The chain and its table.
+    /// The names of the chain and its table, for messages.
     pub chain: String,
-    /// Whether it is `FORWARD` of iptables, and ufw is active.
+    /// Whether ufw manages this chain: the chain is iptables' `FORWARD`, and ufw is active.
     #[serde(rename = "ufw")]
     pub has_ufw: bool,
-    /// The published ports that cnm accepts unless a rule of the chain refuses a packet. JSON has them like `8080/tcp`.
+    /// The published ports for which cnm overrides the chain's default drop. An explicit rule in the chain can still
+    /// refuse a packet. Each port is serialised like `8080/tcp`.
     #[serde(serialize_with = "serialize_ports")]
     pub open: Vec<Redirection>,
-    /// The published ports that only the rules of the chain accept.
+    /// The published ports for which cnm adds no accept rule. They are reachable only if the chain's own rules allow
+    /// it.
     #[serde(serialize_with = "serialize_ports")]
     pub closed: Vec<Redirection>,
-    /// The open ports that `acceptPublishedPorts` can close. The key has no effect on Kubernetes' pod network.
+    /// The open ports that `"acceptPublishedPorts": false` would close. This excludes the ports of Kubernetes' pod
+    /// network, on which the key has no effect.
     #[serde(skip)]
     closable: Vec<Redirection>,
 }
 
-/// The chains that drop by default, except firewalld's and those to which cnm adds no rules.
+/// Returns the other programs' chains that drop forwarded packets by default, each with its open and closed ports.
+/// Omits firewalld's chains, and the chains to which cnm adds no rules.
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.
@@ -83,8 +91,11 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
     saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
-/// The published ports whose packets the host forwards. For an ingress port without a container on this host, the
-/// target's address only stands for all ingress addresses.
+/// Returns the published ports whose packets the host forwards to containers.
+///
+/// An ingress port whose containers are all on other hosts has no single target. DNAT sends its packets to ingress
+/// addresses, a reserved range that represents remote containers. The range's first address serves as that port's
+/// target.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
@@ -101,7 +112,8 @@ pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirec
     Ok(ports)
 }
 
-/// The container's port for the protocol number and host port of each ingress port. Empty if the agent does not answer.
+/// Maps each ingress port, as (IP protocol number, host port), to its container port. The map is empty if
+/// `overlay-agent` does not answer.
 fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
     let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
     let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);
@@ -109,12 +121,13 @@ fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
     ports.map(|port| ((port.protocol, port.port), port.target.port())).collect()
 }
 
-/// The published ports that only ufw's rules open.
+/// Returns the published ports that ufw blocks unless a `ufw route allow` rule opens them.
 pub(crate) fn left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
-/// Says which ports of these containers only ufw's rules open, and how. Empty if there is no such port.
+/// Returns a message that lists these containers' published ports which need a `ufw route allow` rule, with the
+/// commands to run. The message is empty if there is no such port.
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.
@@ -125,7 +138,7 @@ pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
     Ok(ufw_advice(&ports))
 }
 
-/// Some lines for the administrator about each chain, and about the ports that only ufw's rules open.
+/// Formats each chain's open and closed published ports, followed by the ufw commands that open the closed ports.
 pub fn describe(chains: &[DefaultDropChain]) -> String {
     let text: String = chains.iter().map(DefaultDropChain::describe).collect();
     text + &ufw_advice(&left_to_ufw(chains))
@@ -143,7 +156,8 @@ fn ufw_advice(ports: &[Redirection]) -> String {
     )
 }
 
-/// One indented line for each command that opens some of the ports. ufw sees the container's port.
+/// Formats the `ufw route allow` commands that open `ports`, one indented line for each port range. The commands name
+/// the container port rather than the host port, because ufw filters after DNAT.
 pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
     let targets: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.target.1)).collect();
     let targets = Vec::from_iter(targets.into_iter().filter(|(_, port)| *port != UNKNOWN_PORT));
@@ -162,12 +176,12 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
 }
 
 impl DefaultDropChain {
-    /// Whether it sees the packets of a published port.
+    /// Whether the packets of any published port pass through this chain.
     pub fn has_ports(&self) -> bool {
         !self.open.is_empty() || !self.closed.is_empty()
     }
 
-    /// Some lines for the administrator.
+    /// Formats the chain's open and closed published ports, with advice on how to close the open ports.
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
@@ -188,7 +202,7 @@ impl DefaultDropChain {
     }
 }
 
-/// The host's ports, like `8080/tcp`, sorted and each once.
+/// Formats each host port like `8080/tcp`. The list is sorted, and has no duplicates.
 fn names(ports: &[Redirection]) -> Vec<String> {
     let numbers: BTreeSet<(u16, Protocol)> = ports.iter().map(|port| (port.port, port.protocol)).collect();
     numbers.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect()
@@ -198,7 +212,7 @@ fn serialize_ports<S: Serializer>(ports: &[Redirection], serializer: S) -> Resul
     names(ports).serialize(serializer)
 }
 
-/// The host's ports for a sentence.
+/// Formats the host ports as one list for a message. A long list is truncated.
 pub(crate) fn list(ports: &[Redirection]) -> String {
     short_list(names(ports), PORTS_IN_TEXT)
 }

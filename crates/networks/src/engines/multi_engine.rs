@@ -38,7 +38,8 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
     }))
 }
 
-/// Whether `network create` of `engine` may reuse an existing network, which must be another engine's overlay.
+/// Whether `engine` may create a network with the same name as the existing `network`, and so share it. This is allowed
+/// only for an overlay that another engine or `cnm` has created.
 pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definition(network).is_some()
 }

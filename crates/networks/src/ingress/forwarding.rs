@@ -15,8 +15,8 @@ use system::docker_start::must_delay_ipv6_forwarding;
 use crate::new_network::Conflist;
 use crate::properties::{has_family, is_internal};
 
-/// Fails if the network would enable IPv6 forwarding while Docker starts. `cnm-ingress.service` and the watcher try
-/// again.
+/// Fails if the network would enable IPv6 forwarding while Docker starts, because Docker would then not set the policy
+/// of `FORWARD` to DROP. `cnm-ingress.service` and `cnm repair --watch` retry later.
 pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {

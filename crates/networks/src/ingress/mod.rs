@@ -33,8 +33,8 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
     network.overlay().is_some_and(|overlay| overlay.has_ingress() || overlay.is_pod_network())
 }
 
-/// Calls [`join`] for the selected networks that [exist without containers](exists_without_containers).
-/// Continues after a failure.
+/// Calls [`join`] to create the links and rules of each selected overlay with `ingress` or `podNetwork`. Continues
+/// after a failure.
 ///
 /// # Errors
 /// If any network cannot be joined. The error combines the errors of all such networks.
@@ -48,7 +48,8 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// The networks that [exist without containers](exists_without_containers), and that this host can join.
+/// Returns the overlays whose links and rules this host needs even without a local container: the overlays with
+/// `ingress` or `podNetwork`. Omits a podman overlay until cnm has saved a copy of its configuration.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     // Join a podman network only after cnm has saved a copy of its configuration. cnm needs the copy to delete the
@@ -58,11 +59,11 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Creates the missing links and rules of a network that [exists without containers](exists_without_containers).
-/// If the network has a container on this host, only `overlay-agent` is informed. Does nothing if the network was
-/// removed since it was read.
+/// Creates the missing links and rules of an overlay with `ingress` or `podNetwork`, by connecting an empty sandbox and
+/// disconnecting it again.
 ///
-/// To create the links and rules, an empty sandbox is connected and disconnected again.
+/// If the overlay has a container on this host, its links and rules exist, so this function only passes its settings to
+/// `overlay-agent`. Does nothing if the network was removed since it was read.
 ///
 /// # Errors
 /// If the sandbox cannot be connected; it is then deleted. [`Code::TryAgain`] if the network needs IPv6 forwarding

@@ -14,8 +14,8 @@ pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
 /// Returns the options that all hosts of an overlay must share, with normalised names and values, so that hosts can
 /// compare them.
 ///
-/// Omits options that have their default value, and options like `vni` that have their own field in the overlay's
-/// definition.
+/// Omits options that have their default value. Also omits options like `vni`, which hosts exchange as separate fields
+/// of `OverlayDefinition`.
 pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut normalized = BTreeMap::new();
     for option in OPTIONS {

@@ -14,7 +14,8 @@ use crate::new_network::error::NetworkError;
 
 /// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
 const VERSION: Version = Version::V1_0_0;
-/// The range of VXLAN network identifiers that are derived from names. Users can choose lower ones without a conflict.
+/// The range of the default VNIs, which cnm derives from a hash of the network's name. A VNI that a user chooses below
+/// this range cannot collide with a default VNI.
 const DERIVED_VNIS: std::ops::Range<u32> = 4096..1 << 24;
 /// The plugin that limits the traffic of containers.
 const BANDWIDTH: &str = "bandwidth";
@@ -94,8 +95,9 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // Without the key `internal`, `dnsname` may treat a network without a route to its gateway as internal. So
-            // set the key whenever the network may lack a default route.
+            // If the key `internal` is missing, `dnsname` guesses it from the routes, and forwards no queries upstream
+            // for a network that looks internal. So set the key explicitly whenever the network may lack a default
+            // route.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }

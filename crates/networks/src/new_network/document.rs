@@ -83,7 +83,8 @@ impl Conflist {
         !self.main_plugin()["ipam"].is_null()
     }
 
-    /// Returns the driver's keys that affect the whole network, and the address `ranges` in place of `ipam`.
+    /// Returns the driver's configuration keys that affect all containers of the network. Omits `capabilities` and
+    /// `dns`, and keeps only `ranges` from the `ipam` object.
     pub(crate) fn network_wide_keys(&self) -> Map<String, Value> {
         let mut keys = self.main_plugin().as_object().cloned().unwrap_or_default();
         keys.remove("capabilities");
@@ -97,7 +98,8 @@ impl Conflist {
     /// Records that `cnm network create` has created the network.
     pub(crate) fn mark_created_by_cnm(&mut self) {
         self.json[CREATED_BY] = json!(CNM);
-        // Without this key, CRI-O disconnects the containers of all other runtimes when it starts.
+        // CRI-O calls GC when it starts, and lists only its own containers as valid. Without `disableGC`, that would
+        // disconnect the containers of all other runtimes.
         self.json["disableGC"] = json!(true);
     }
 
@@ -114,7 +116,7 @@ impl Conflist {
     fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
         self.json[id_key] = json!(id);
         self.json["args"]["podman_options"] = json!(options);
-        // An engine's network gets no plugins from `/etc/cni/net.d`.
+        // Keep libcni from appending the plugin files in `/etc/cni/net.d/NETWORK` to a Docker or podman network.
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 

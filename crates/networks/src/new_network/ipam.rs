@@ -1,4 +1,7 @@
 //! The addresses of a new network: the configuration of its IPAM plugin.
+//!
+//! An overlay's subnet is divided into host subnets: each host assigns addresses from its own range, and is the gateway
+//! of that range. The option `hostPrefix` sets their prefix length.
 
 use std::net::IpAddr;
 

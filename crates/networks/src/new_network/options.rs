@@ -42,7 +42,7 @@ enum Setting {
     ReadByCnm,
     /// Whether other networks reach only published ports.
     Isolate,
-    /// The prefix length of host subnets.
+    /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     HostPrefix,
     NoDefaultRoute,
     /// The metric of the default route.
@@ -65,11 +65,13 @@ impl Setting {
 /// Whether the hosts of an overlay must agree on an option.
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
-    /// All hosts have the same value. The overlay's definition lists it under this name, unless it is the default.
+    /// All hosts must use the same value. They exchange it under this name in `OverlayDefinition::options`, unless the
+    /// option has its default value.
     Cluster(&'static str, DefaultValue),
-    /// All hosts have the same value, and the overlay's definition has a field for it.
+    /// All hosts must use the same value. They exchange it as a separate field of `OverlayDefinition`, like `vni`.
     Field,
-    /// Like `Field`, but a host's `default-network-opts` also apply to an overlay that exists already.
+    /// Hosts exchange the value as a separate field of `OverlayDefinition`, but a host's `default-network-opts` apply
+    /// even if the cluster already has the overlay. Only `mtu` has this scope.
     FieldWithHostDefault,
     /// Each host has its own value: the option depends on the host's interfaces, addresses, firewall or other
     /// networks, or overlays do not have the option.
@@ -257,7 +259,7 @@ pub struct Options {
     pub default_route: bool,
     /// The metric of the default route.
     pub metric: Option<u32>,
-    /// The prefix length of host subnets.
+    /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     pub host_prefix: Option<u8>,
 }
 

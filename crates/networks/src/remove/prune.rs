@@ -246,8 +246,8 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        // Skip GC if the network has an unknown container. That container cannot be listed as valid, so GC would
-        // release its addresses.
+        // Skip GC if the network has a container without a saved result, whose id cnm does not know. That container
+        // cannot be listed in `cni.dev/valid-attachments`, so GC would release its addresses.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -274,8 +274,9 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let plugin_name = &plugin.name;
-            // `disableGC` protects containers that the caller of GC does not know. cnm finds its own plugins'
-            // containers in the kernel, so it obeys the key only for other projects' plugins.
+            // `disableGC` exists because GC removes every container that its caller does not list as valid. For its own
+            // plugins, cnm can list all containers from the kernel's state. So it obeys the key only for other
+            // projects' plugins.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;

@@ -32,7 +32,8 @@ use system::programs::is_own_binary;
 
 use crate::store;
 
-/// What [`revert_to_reference`] has done and found.
+/// The result of [`revert_to_reference`]: which containers work without cnm, and which containers and networks still
+/// depend on it.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RevertReport {
@@ -117,7 +118,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     Ok(RevertReport { handed_over, to_restart, networks_to_change })
 }
 
-/// Where a container's published ports are. The reference `portmap` cannot delete them from cnm's nftables tables.
+/// Whether a container has published ports in cnm's nftables tables, from which the reference `portmap` cannot delete
+/// them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ports {
     InCnmTables,
@@ -129,7 +131,7 @@ struct Successors<'a> {
     runtime: &'a Runtime,
     /// The plugin directory of cnm's package, if the package is about to be removed.
     removed_directory: Option<&'a Path>,
-    /// The successors that were already looked up, by plugin name.
+    /// A cache of the binaries that will replace cnm's plugins, by plugin name.
     by_name: BTreeMap<String, Successor>,
     /// The CNI versions that other projects' plugins support, by the path of the binary.
     versions: BTreeMap<PathBuf, Vec<String>>,

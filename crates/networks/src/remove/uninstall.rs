@@ -47,7 +47,7 @@ const OWN_STATE: [&str; 7] = [
 /// The maximum number of containers that an error message lists.
 const MAX_NAMED_CONTAINERS: usize = 5;
 
-/// What [`clear_host`] has done.
+/// The networks and the cluster membership that [`clear_host`] removes for `cnm uninstall`.
 #[derive(Debug, Default)]
 pub struct Cleared {
     /// The names of the removed networks.

@@ -10,7 +10,7 @@ use libcni::runtime::Runtime;
 use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
 use crate::remove::{IfInUse, remove_network};
 
-/// What [`follow`] has done.
+/// The result of [`follow`], which handles the overlays that podman has created or removed.
 #[derive(Debug, Default)]
 pub(crate) struct Followed {
     /// The names of the overlays that are new on this host.

@@ -1,4 +1,8 @@
 //! Repairs host-wide problems: stale firewall rules, and uplinks that ignore router advertisements.
+//!
+//! A rule is stale if its owner, the container or network for which it was created, is gone. An uplink is a host
+//! interface with a default route. With `accept_ra=1`, it ignores router advertisements once IPv6 forwarding is
+//! enabled.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +28,14 @@ pub fn plan_repair() -> Result<Vec<String>, Error> {
     Ok(uplinks.into_iter().chain(stale).collect())
 }
 
-/// Returns the owners of stale firewall rules as a comma-separated list, or `None` if no rule is stale.
+/// Returns a comma-separated list of the deleted containers and networks that still have firewall rules, or `None` if
+/// no rule is stale.
 pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
     Ok(describe_owners(&lifecycle::find_stale_rules(&mut Linux::open(None)?)?))
 }
 
-/// Deletes the stale firewall rules of the selected owners. Returns a message for the user, or `None` if they had none.
+/// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
+/// the user, or `None` if there were no such rules.
 pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
     // Delete the resolver's DNS redirection table only if there is no resolver. A running resolver replaces the table
     // itself.

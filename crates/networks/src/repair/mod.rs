@@ -73,7 +73,8 @@ pub(crate) fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // COMPAT(0.1.0-beta): find outdated rules now, because a network's first REPAIR marks them as upgraded.
+    // COMPAT(0.1.0-beta): list the networks with that version's firewall rules before any repair. After the first
+    // container's REPAIR, a network looks upgraded, although its other containers still need a REPAIR.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the containers that
@@ -172,8 +173,9 @@ fn repair_attachment(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     let endpoint = locator.locate(listed);
-    // The watcher only reports a missing link, so it takes no lock in that case. The container may belong to the
-    // reference plugins, and the watcher must not create a lock file on a host that uses only those.
+    // Take no lock if `cnm repair --watch` (`HostOnly`) finds the link missing, because it then only reports the
+    // problem. The container may belong to the reference plugins, and cnm must not create a lock file on a host that
+    // uses only those plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed) else {
@@ -192,8 +194,8 @@ fn repair_attachment(
         None => (attachment, None),
     };
     let mut report = libcni::repair::repair(runtime, locator, &attachment, mode)?;
-    // The watcher (`HostOnly`) does not update the saved result, so CHECK reports a changed lease until `cnm repair` is
-    // run.
+    // `cnm repair --watch` (`HostOnly`) does not update the saved result, so CHECK keeps reporting a changed lease
+    // until the user runs `cnm repair`.
     if let Some(lease_change) = lease_change
         && mode != RepairMode::HostOnly
         && !report.is_disconnected

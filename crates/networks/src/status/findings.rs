@@ -1,4 +1,4 @@
-//! What `cnm status` has found, and what it has examined.
+//! Collects the problems that `cnm status` finds, and lists which checks it has run or skipped.
 
 use cni::Error;
 use problem::{Problem, Severity};
@@ -69,8 +69,9 @@ impl Findings {
         }
     }
 
-    /// Adds the warnings of the probes, and a problem for each network that is cut off. A network that already has a
-    /// problem gets no second one, because the first is usually the cause.
+    /// Adds the results of the probes (test packets through the host's firewall): their warnings, and a problem for
+    /// each network whose outgoing packets are dropped. A network that already has a problem gets no second one,
+    /// because the first is usually the cause.
     pub(super) fn add_probes(&mut self, probes: &Probes) {
         for cut_off in &probes.cut_off {
             if !self.has_problem_in(&cut_off.network) {

@@ -74,13 +74,14 @@ pub struct Report {
     /// The problems, and the checks that were run or skipped.
     #[serde(flatten)]
     pub findings: Findings,
-    /// What the host does with connections from each network, and to published ports.
+    /// The results of test packets, which show whether the host forwards connections from each network and to published
+    /// ports.
     pub probes: Probes,
     /// The firewall chains that drop by default, and that packets to published ports must pass.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
     pub default_drop_chains: Vec<DefaultDropChain>,
-    /// The owners of stale firewall rules. Stale rules do not count as a problem, because a runtime may be about to
-    /// delete them.
+    /// The deleted containers and networks that still have firewall rules. Such stale rules do not count as a problem,
+    /// because a runtime may be about to delete them.
     #[serde(rename = "staleRules", skip_serializing_if = "Option::is_none")]
     pub stale_rules: Option<String>,
 }
@@ -199,7 +200,8 @@ pub struct NetworkReport {
     pub findings: Findings,
     /// The number of containers that were not checked. See [`NetworkStatus::unchecked`].
     pub unchecked: usize,
-    /// What the host does with connections from the network, and to its published ports.
+    /// The results of test packets, which show whether the host forwards connections from the network and to its
+    /// published ports.
     pub probes: Probes,
 }
 
@@ -234,7 +236,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
 
     let probes = probes::run(std::slice::from_ref(&network), &attachments, Ports::OfNetworks);
-    // COMPAT(0.3.0): scripts get an error with code 51, and no report, if a chain's default cuts the network off.
+    // COMPAT(0.3.0): if a firewall chain drops the network's packets by default, return an error with code 51 instead
+    // of a report. Scripts that were written for that release expect the error.
     if findings.problems.is_empty()
         && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_by_default)
     {

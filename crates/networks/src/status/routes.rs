@@ -55,8 +55,8 @@ impl HostRouting<'_> {
         for routed in routed_addresses(self.host, attachment) {
             // Skip the host's own packets if the device is in a VRF: they do not use the VRF's routing table.
             if routed.device.master == 0 {
-                // Look up the route from the gateway address: a policy rule `from SUBNET` matches the gateway's
-                // packets, too.
+                // Look up the route twice: without a source address, and from the gateway's address. The gateway is in
+                // the containers' subnet, so a policy rule `from SUBNET` can divert its packets.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?

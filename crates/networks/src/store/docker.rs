@@ -162,8 +162,8 @@ pub fn delete(path: &Path) -> Result<(), Error> {
     file::remove(path).map_err(|error| Error::io("delete", path, error))
 }
 
-/// Returns the container ids of a network's recent [placeholders](PLACEHOLDER). Their addresses may belong to
-/// containers that Docker is still starting or stopping.
+/// Returns the dummy container ids ([placeholders](PLACEHOLDER)) under which addresses were recently reserved in a
+/// network. These addresses may belong to containers that Docker is still starting or stopping.
 pub(crate) fn recent_placeholders(network: &str) -> impl Iterator<Item = String> {
     host_local::recent_containers(network, START_TIMEOUT).into_iter().filter(|id| id.starts_with(PLACEHOLDER))
 }

@@ -1,7 +1,11 @@
-//! What `cnm upgrade` does and says about the firewalls of other programs.
+//! Migrates the host's firewall settings during `cnm upgrade`, and reports the effect on published ports.
 //!
-//! Versions before 0.4.0 open published ports through ufw's default of drop. The first upgrade from one of them keeps
-//! the ports open by the host's setting, unless that would override an allow-list.
+//! ufw drops forwarded packets by default. Versions before 0.4.0 open published ports regardless; later versions do so
+//! only with `"acceptPublishedPorts": true`. So that the ports stay open, the first upgrade from an old version writes
+//! this setting to `/etc/cni/cnm-firewall.json`.
+//!
+//! The exception is a host with an allow-list: a `ufw route allow` rule that admits only certain clients to containers.
+//! The setting would admit all clients, so it is not written, and the administrator gets the ufw commands to run.
 
 mod ufw_rules;
 
@@ -30,38 +34,45 @@ use crate::store;
 use crate::trace::probes::{self, Ports};
 use ufw_rules::{AllowRule, Subnet};
 
-/// The beginnings of the versions that open published ports although ufw is active.
+/// The prefixes of the cnm versions that open published ports by default even if ufw is active.
 const EARLIER_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
-/// What an upgrade has found before it repairs the containers.
+/// The firewall's state at the start of `cnm upgrade`, and the upgrade's decision on `acceptPublishedPorts`. Both are
+/// kept to tell the user afterwards which published ports the upgrade has opened or closed.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
     chains_before: Vec<DefaultDropChain>,
     decision: Decision,
 }
 
-/// What an upgrade has decided for ufw.
+/// Whether the upgrade has set the host's `acceptPublishedPorts` to keep published ports open in ufw, or why not.
 #[derive(Debug, Default)]
 enum Decision {
-    /// The host has no ufw, the administrator has chosen the setting, or this is not the first upgrade.
+    /// Nothing was changed: the host has no ufw, the administrator has already set `acceptPublishedPorts`, or this is
+    /// not the first upgrade from a version before 0.4.0.
     #[default]
     NotNeeded,
     /// ufw is installed, but does not drop forwarded packets now.
     UfwInactive,
-    /// The host has an allow-list, and had the setting `true` before.
+    /// A ufw rule admits only certain clients, but the host already has `"acceptPublishedPorts": true`, which admits
+    /// all clients.
     Contradiction,
-    /// The host has got the setting `true`.
+    /// The upgrade has written `"acceptPublishedPorts": true` to the host's settings, so published ports stay open.
     KeepOpen,
-    /// One of these rules is an allow-list for one of the networks, so ufw decides.
+    /// One of ufw's `rules` admits only certain clients to containers. To preserve that restriction,
+    /// `acceptPublishedPorts` stays unset, so each published port needs a ufw rule.
     LeaveToUfw { rules: Vec<AllowRule>, networks: Vec<NetworkConfig> },
 }
 
 impl FirewallUpgrade {
-    /// Chooses the host's setting, if this is the first upgrade from a version before 0.4.0. The installer says that by
-    /// `previous_version`, or the kernel has that version's table.
+    /// Records the firewall's state. On the first upgrade from a version before 0.4.0, also decides whether to set the
+    /// host's `acceptPublishedPorts`.
+    ///
+    /// The old version is recognised by `previous_version`, which the installer passes, or by the comment of the
+    /// nftables table `inet cnm`.
     ///
     /// # Errors
-    /// If rules cannot be read, or a file cannot be written. Then it can be repeated.
+    /// If rules cannot be read, or a file cannot be written. The call can then be repeated.
     pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
         let mut upgrade = Self { chains_before: default_drop_chains()?, decision: Decision::NotNeeded };
         let is_earlier = |version: &str| EARLIER_VERSIONS.iter().any(|earlier| version.starts_with(earlier));
@@ -79,7 +90,8 @@ impl FirewallUpgrade {
         Ok(upgrade)
     }
 
-    /// Describes the `chains` as they are after the repair, and names the ports that the upgrade has changed.
+    /// Returns the upgrade's firewall report: the decision about ufw, and the published ports that were opened or
+    /// closed. `chains` is the firewall's state after the containers were upgraded.
     pub fn describe(&self, chains: &[DefaultDropChain]) -> String {
         let mut text = String::new();
         let mut chains = chains.to_vec();
@@ -101,7 +113,8 @@ impl FirewallUpgrade {
             }
             Decision::LeaveToUfw { rules, networks } => {
                 text += &describe_allow_list(rules, networks, left_to_ufw(&chains));
-                // The usual advice would open the ports of the allow-list, too.
+                // Leave ufw's chain out of the general report below. That report advises `ufw route allow to any`,
+                // which would also open the ports that the administrator has limited to certain clients.
                 chains.retain(|chain| !chain.has_ufw);
             }
         }
@@ -127,7 +140,8 @@ fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirectio
     second.iter().filter(|port| first.contains(port)).cloned().collect()
 }
 
-/// Gives a host with ufw the setting `true`, unless it has an allow-list.
+/// Decides whether a host with active ufw gets `"acceptPublishedPorts": true`, and writes the setting if so. The host
+/// does not get it if a ufw rule admits only certain clients to containers (an allow-list).
 fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     let rules = ufw_rules::read()?;
     let networks = all_networks(runtime)?;
@@ -140,8 +154,9 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
-            // Record the value of these networks first. Otherwise their drivers would delete the rules of 0.3.0 with
-            // the allow-list, and the plugin `firewall` would then open all ports.
+            // First repair the networks that set `"acceptPublishedPorts": true` themselves, so that this value is
+            // recorded. Otherwise, the upgrade's full repair would let their drivers delete the rules by which 0.3.0
+            // honours ufw's allow-list. Without those rules, the plugin `firewall` would open all ports.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -158,7 +173,8 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     Ok(Decision::KeepOpen)
 }
 
-/// Says which of the `ports` have no rule in ufw, and which networks would override an allow-list.
+/// Returns the advice for a host whose ufw admits only certain clients to containers. It lists the `ports` that still
+/// need a ufw rule, and the networks whose own `acceptPublishedPorts` would admit all clients.
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.decides_about(port, subnet))));
@@ -170,7 +186,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
     }
-    // A rule for any destination would also open the container that has an allow-list for the same port.
+    // If ufw limits the same port number to certain clients for another container, advise a rule with a destination
+    // address. A rule `to any` would open that other container to all clients, too.
     let is_on_a_list = |port: &mut Redirection| {
         rules.iter().any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
@@ -209,7 +226,8 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
     Family::BOTH.into_iter().any(|family| conf.gateway_mode(family) == Some(GatewayMode::NatUnprotected))
 }
 
-/// Probes all networks, and returns one sentence with advice for each network whose containers cannot get out.
+/// Sends test packets from every network. Returns a message with advice for each network whose outgoing packets the
+/// host drops.
 ///
 /// # Errors
 /// If the networks or the saved results cannot be read.
@@ -219,7 +237,8 @@ pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     Ok(cut_off.iter().map(|one| format!("the containers of {} are cut off: {}", one.network, one.error)).collect())
 }
 
-/// The networks in files, and those that only saved results describe.
+/// Returns the networks that have a configuration file, and the networks that are known only from their containers'
+/// saved results.
 fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::read_networks(runtime)?.networks;
     store::results::add_networks(runtime, &mut networks, &runtime.attachments()?);

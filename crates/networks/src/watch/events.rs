@@ -1,4 +1,7 @@
-//! Waits for the kernel's notifications, and collects what they may have broken.
+//! Waits for the kernel's netlink notifications, and records which containers the reported changes may have broken.
+//!
+//! The watcher (`cnm repair --watch`) checks these containers in its next round, which is one pass of checks and
+//! repairs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -32,7 +35,7 @@ pub(super) enum Event {
     FirewallSettings,
 }
 
-/// Which containers a round of the watcher checks.
+/// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
     /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
@@ -43,7 +46,8 @@ pub(super) enum Extent {
     All,
 }
 
-/// A summary of the events since the watcher's last round. It determines what the next round checks.
+/// A summary of the events since `cnm repair --watch` last checked containers. It determines which containers are
+/// checked next.
 #[derive(Debug, Default)]
 pub(super) struct Suspicion {
     pub(super) extent: Extent,
@@ -53,7 +57,8 @@ pub(super) struct Suspicion {
     pub(super) sandboxes: BTreeSet<i32>,
     /// Whether a link came up, or got an address or a default route, so that a failed repair may succeed.
     pub(super) has_link_improved: bool,
-    /// Whether another program has changed the firewall, so that it may have loaded stale rules.
+    /// Whether another program has changed the firewall. If it has restored a saved ruleset, the rules of deleted
+    /// containers may be back.
     pub(super) has_firewall_changed: bool,
     pub(super) has_podman_changed: bool,
     pub(super) has_new_results: bool,
@@ -137,8 +142,8 @@ impl Suspicion {
 
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns the event's kind for the schedule.
     fn add_link(&mut self, link: Link) -> String {
-        // Other programs keep creating links with new names. Group their events by link type, so that they share one
-        // back-off.
+        // Programs like Docker keep creating links with new names. Group these events by link type rather than by name.
+        // Otherwise, each event would look new, and the back-off for recurring harmless events would never apply.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         let is_being_removed =
             Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));

@@ -1,4 +1,4 @@
-//! Tracks the watcher's failed repairs, and schedules their retries with an exponential back-off.
+//! Tracks the failed repairs of `cnm repair --watch`, and schedules their retries with an exponential back-off.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -59,12 +59,12 @@ impl Failures {
         self.0.contains_key(subject)
     }
 
-    /// Forgets the failure of a subject. Returns whether it had one.
+    /// Forgets the failed repair of a container or network. Returns whether a failure was recorded.
     pub(super) fn remove(&mut self, subject: &Subject) -> bool {
         self.0.remove(subject).is_some()
     }
 
-    /// Forgets the failures of subjects that do not exist any more.
+    /// Forgets the failed repairs of containers and networks that do not exist any more.
     pub(super) fn retain(&mut self, exists: impl Fn(&Subject) -> bool) {
         self.0.retain(|subject, _| exists(subject));
     }

@@ -1,7 +1,8 @@
 //! `cnm repair --watch`: waits for kernel notifications, and restores what other programs have deleted.
 //!
-//! The watcher works in rounds. `events` and `polled` collect what may be broken, `schedule` decides when the next
-//! round begins, `round` checks and repairs the containers, and `failures` tracks the repairs that must be retried.
+//! The watcher works in rounds; a round is one pass of checks and repairs. `events` and `polled` collect what may be
+//! broken, `schedule` decides when the next round begins, `round` checks and repairs the containers, and `failures`
+//! tracks the repairs that must be retried.
 
 mod events;
 mod failures;
@@ -28,8 +29,11 @@ use schedule::{RoundOutcome, SAMPLE_INTERVAL, Schedule};
 /// How long the watcher waits for a lock. It is short, so that one locked container does not delay the repair of other
 /// containers for long.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest expected duration of an ADD. A round misses a container whose ADD is still running, because it has no
-/// saved result yet. So for this long after possible damage, the watcher also checks each newly saved result.
+/// The longest expected duration of an ADD.
+///
+/// The watcher finds containers by their saved results, so it misses a container whose ADD is still running when
+/// another program deletes rules or links. For this long after such an event, it therefore also checks each newly saved
+/// result.
 const LONGEST_ADD: Duration = Duration::from_secs(300);
 
 /// Watches the network with this name, or all networks, until the process is ended.
@@ -73,9 +77,10 @@ struct Watcher<'a> {
     suspicion: Suspicion,
     failures: Failures,
     known_attachments: KnownAttachments,
-    /// The start of the last round for which an event had reported possible damage.
+    /// When the watcher last began checks because an event suggested that rules or links were damaged.
     last_damage: Option<Instant>,
-    /// Whether newly saved results are checked, because their ADD may have been running during the last damage.
+    /// Whether newly connected containers are checked, because their ADD may have been running while another program
+    /// deleted rules or links.
     checks_new_results: bool,
     is_first_round: bool,
 }
@@ -131,7 +136,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Announce the watcher only after the first round, because that round cannot log the cause of any damage.
+        // Log "is watching" only after the initial check of all containers. That check repairs damage without knowing
+        // its cause, so only later repairs can be logged with their causes.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
@@ -162,7 +168,8 @@ impl<'a> Watcher<'a> {
             Err(error) => {
                 self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
                 log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                // Replace the pending retries with one check of all containers.
+                // The whole round has failed. Drop the retries of single containers, and schedule one check of all
+                // containers instead.
                 self.failures = Failures::default();
                 self.schedule.next_full_check = start + SAMPLE_INTERVAL;
             }

@@ -1,5 +1,5 @@
-//! Polls for events that the watcher's netlink sockets do not report: changed files, and daemons that were killed or
-//! hang.
+//! Polls for events that the netlink sockets of `cnm repair --watch` do not report: changed files, and daemons that
+//! were killed or hang.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};

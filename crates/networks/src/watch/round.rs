@@ -1,4 +1,5 @@
-//! One round of the watcher: selects the containers whose networking may be broken, repairs them, and logs the repairs.
+//! One round (a single pass) of the watcher, `cnm repair --watch`: selects the containers whose networking may be
+//! broken, repairs them, and logs the repairs.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
@@ -56,8 +57,8 @@ impl Round<'_> {
         selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
-        // If only samples were checked, also check the remaining containers of each damaged network: they may have the
-        // same damage.
+        // If only one container per network was checked as a sample, also check the remaining containers of each
+        // damaged network: they may have the same damage.
         unchecked.retain(|attachment| !samples.is_empty() && damaged_networks.contains(&attachment.network));
         let (also_repaired, _) = self.repair(&unchecked);
         repaired.extend(also_repaired);
@@ -75,8 +76,8 @@ impl Round<'_> {
         if self.network.is_some() || !self.suspicion.has_firewall_changed {
             return;
         }
-        // Upgrade first: CHECK finds no damage while the tables have an earlier version's layout. A saved ruleset may
-        // have loaded such tables again.
+        // The other program may have restored a saved ruleset, as with `nft -f`, that has an earlier cnm version's
+        // tables. CHECK finds no damage in tables with an old layout, so upgrade them first.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),

@@ -1,4 +1,4 @@
-//! Decides when the watcher's next round of checks and repairs begins.
+//! Decides when the watcher (`cnm repair --watch`) begins its next round, which is one pass of checks and repairs.
 //!
 //! A round is due shortly after an event, when a failed repair is retried, and periodically. If one kind of event keeps
 //! starting rounds that repair nothing, the rounds for that kind are delayed with an exponential back-off.
@@ -15,12 +15,13 @@ const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repaired something to the next round. It limits the CPU time that
 /// the watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// The initial back-off for a kind of event whose round repaired nothing. It doubles with each such round.
+/// The initial delay before the watcher reacts again to a kind of event after which it found nothing to repair. The
+/// delay doubles each time that this happens.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The longest back-off on a host where rounds are fast.
+/// The longest delay before the watcher reacts to a recurring harmless event, unless the host's checks are slow.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// On a host where rounds are slow, the back-off may grow to this multiple of a round's duration. Needless rounds then
-/// take about 2 % of the time.
+/// If a round of checks takes long, the delay for a recurring harmless event may grow to this multiple of the round's
+/// duration. Needless checks then take about 2 % of the time.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
