@@ -257,7 +257,8 @@ fn start_units(installation: &mut Installation) -> String {
 
 /// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
-    let mut plugins = own_plugins().map_err(|error| Error::internal(format!("the path of cnm is unknown: {error}")))?;
+    let mut plugins =
+        own_plugins().map_err(|error| Error::internal(format!("cannot find the running cnm binary: {error}")))?;
     if !plugins.exists() && plugins.with_file_name("host-local").exists() {
         // The output of `make` has no file `cnm-plugins`. The multicall binary exists there only under the plugins'
         // names, so use one of these names.

@@ -122,9 +122,7 @@ impl Runtime {
     /// If no directory of `CNI_PATH` has the plugin.
     pub fn find(&self, plugin: &Plugin) -> Result<PathBuf, Error> {
         delegate::find(&self.path, &plugin.name).map_err(|error| match own_plugins() {
-            Ok(program) if program.exists() => {
-                error.with_details("run `cnm install`, which installs the plugins of cnm")
-            }
+            Ok(program) if program.exists() => error.with_details("run `cnm install`, which installs cnm's plugins"),
             _ => error,
         })
     }

@@ -52,7 +52,7 @@ pub(crate) fn connect(
     let Attachment { container_id, ifname, .. } = attachment;
     let prefix = ifname.strip_suffix(NUMBER).ok_or_else(|| {
         Error::config(format!("the interface cannot have the name {ifname}"))
-            .with_details("with this version of Docker, the name must end with 0")
+            .with_details("Docker before version 27 appends an index, so the name must end with 0")
     })?;
 
     let name = temporary_name(container_id);

@@ -22,7 +22,7 @@ pub(crate) const SETUP: &str = "setup-in-second-process";
 /// # Errors
 /// If the child fails or is killed.
 pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]) -> Result<(), Error> {
-    let program = own_path().ok_or_else(|| Error::internal("the path of this program is unknown"))?;
+    let program = own_path().ok_or_else(|| Error::internal("cannot find the driver's own binary"))?;
     let call = Call { arguments: &[SETUP, netns], stdin: input, outlives_parent: true, ..Call::new(program) };
     let output = run(&call).map_err(|error| Error::io("start", program, error))?;
     // Pass the child's warnings on to podman, which shows them. A write error cannot be reported anywhere.

@@ -112,7 +112,7 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
     if response.is_err() && agent_files::remembers_hosts() {
         runtime.note(format!(
-            "the other hosts keep the definition; when overlay-agent runs, repeat: cnm network rm {name}"
+            "the other hosts still list the overlay; when overlay-agent runs, repeat: cnm network rm {name}"
         ));
     }
     response.map_or(true, |response| response.network.is_some())

@@ -122,7 +122,9 @@ fn create_with_defaults(
 fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     checks::check_name_length(name)?;
     if name == PREDEFINED {
-        let error = Error::config(format!("there cannot be a network {name}: in Docker, it means the network bridge"));
+        let error = Error::config(format!(
+            "there cannot be a network {name}: Docker reserves this name for the network bridge"
+        ));
         return Err(error.with_details("choose another name"));
     }
     Ok(())

@@ -45,7 +45,10 @@ impl NewNetwork {
             && self.internal
         {
             return Err(Error::config(format!("--internal: a network of the plugin {plugin} cannot be isolated"))
-                .with_details("use the driver bridge; -o no_default_route only leaves out the default route")
+                .with_details(
+                    "use the driver bridge, which supports --internal. If it is enough that containers get no \
+                     default route, replace --internal with -o no_default_route, which does not isolate them",
+                )
                 .into());
         }
         let options = options::parse(self.driver, &self.options)?;

@@ -38,7 +38,10 @@ impl Conflist {
             let refuse = |why: &str, advice: &str| Err(Error::config(format!("--route: {why}")).with_details(advice));
             let Some(gateway) = gateway else {
                 if metric.is_some() {
-                    let advice = format!("leave out the metric: every other route to {destination} takes precedence");
+                    let advice = format!(
+                        "leave out the metric: cnm installs this route as `unreachable` with a very high metric, so \
+                         every other route to {destination} takes precedence"
+                    );
                     return refuse("a route without a gateway has no metric", &advice);
                 }
                 for tuning in self.plugins_mut(PluginKind::Tuning) {
