@@ -51,7 +51,8 @@ pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, E
         return Err(Error::new(Code::InvalidEnvironment, msg));
     }
 
-    // GC and STATUS have no container. Its variables were not validated for these commands, so treat them as empty.
+    // GC and STATUS refer to no container, so variables such as `CNI_CONTAINERID` were not validated. Treat these
+    // variables as empty.
     let container_variable = |name: &str| if has_container { text(name) } else { String::new() };
     let netns_override = text("CNI_NETNS_OVERRIDE");
     Ok(Environment {

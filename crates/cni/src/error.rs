@@ -30,7 +30,7 @@ pub enum Code {
     LimitedConnectivity,
     /// 999: any other failure.
     Internal,
-    /// A number that is not listed here, from another plugin.
+    /// Any other error code, as returned by another plugin or defined by a single plugin.
     Other(u32),
 }
 

@@ -28,7 +28,8 @@ impl Error {
     /// Parses the error that another plugin printed on stdout. `ended` describes how its process ended, for example
     /// `exit status 1` or `signal: killed`.
     ///
-    /// If stdout does not contain an error with a message, the result has the text of libcni and its code, 0.
+    /// If stdout does not contain an error with a message, returns the error that libcni reports in that case, with
+    /// code 0.
     #[must_use]
     pub fn from_delegate(stdout: &[u8], stderr: &[u8], ended: impl Display) -> Self {
         let unknown = |msg: String| Self::new(Code::Other(0), msg);

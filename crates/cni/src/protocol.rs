@@ -37,7 +37,8 @@ pub const HOST_ONLY: &str = "cnm.dev/host-only";
 pub const OWN_IPAM_ONLY: &str = "cnm.dev/own-ipam-only";
 
 /// Configuration key that makes `portmap`'s ADD fail if a port cannot be published now. `cnm connect` and cnm's podman
-/// and Docker drivers send it. Runtimes do not: they expect such ports to be accepted, as by the reference plugin.
+/// and Docker drivers send it. Runtimes do not send it: they expect ADD to succeed even then, as it does with the
+/// reference plugin.
 pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 
 /// Configuration key that keeps a static IP from moving `host-local`'s search position. Without the key, the search for

@@ -48,8 +48,8 @@ fn incompatible(msg: String) -> Error {
     Error::new(Code::IncompatibleVersion, msg)
 }
 
-/// Parses major, minor and micro. Missing numbers are 0, and an empty text is 0.1.0. They are signed because libcni
-/// parses them with Go's `Atoi`.
+/// Parses a version string into its major, minor and patch numbers. Missing numbers are 0, and an empty string is
+/// 0.1.0. The numbers are signed because libcni parses them with Go's `Atoi`.
 fn parse_numbers(text: &str) -> Result<[i64; 3], Error> {
     if text.is_empty() {
         return Ok([0, 1, 0]);

@@ -15,11 +15,11 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     let mut existing = HashSet::new();
     let mut in_sandboxes = Vec::new();
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // Record which namespaces exist. While the kernel deletes a namespace, it lists no links in it, but still lists
-        // their veth peers on the host.
+        // Record which namespaces still exist, because a veth on the host does not prove it: while the kernel deletes a
+        // namespace, it lists no links in the namespace, but still lists their veth peers on the host.
         existing.insert(other.netns_id);
-        // Skip host-side veths and `bandwidth`'s ifb devices: in another namespace, they belong to another host that
-        // shares the kernel, such as a cluster node in a container.
+        // Skip links that cnm creates only on a host: host-side veths and `bandwidth`'s ifb devices. A namespace with
+        // such links is not a sandbox but a nested host, such as a cluster node that runs in a container.
         if is_selected(&other.link)
             && other.link.kind != LinkKind::Ifb
             && Owner::of_alias(&other.link.alias).is_some_and(|owner| owner.host_link() != other.link.name)

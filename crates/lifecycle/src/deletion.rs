@@ -12,8 +12,10 @@ pub(crate) fn delete_links(kernel: &mut dyn Kernel, links: &[&Link]) -> Result<(
     apply_all(kernel, Netns::Host, &changes, &[ENODEV])
 }
 
-/// Deletes links of a network's endpoints. They are moved to the group of endpoints that are leaving, and the group is
-/// deleted by one request, because the kernel takes about 20 ms for each request that deletes links.
+/// Deletes the host-side links of a network's endpoints.
+///
+/// The kernel takes about 20 ms for each delete request, however many links it covers. So several links are first moved
+/// into one link group, which is then deleted at once, like `ip link delete group N`.
 pub(crate) fn delete_links_of_network(kernel: &mut dyn Kernel, network: &str, links: &[&Link]) -> Result<(), Error> {
     if links.len() < 2 {
         return delete_links(kernel, links);

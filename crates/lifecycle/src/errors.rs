@@ -1,4 +1,4 @@
-//! Errors that several steps of a verb share.
+//! Error helpers for all CNI commands: reports the differences that CHECK finds, and collects clean-up failures.
 
 use std::fmt::Display;
 
@@ -13,12 +13,12 @@ pub(crate) const DRIFT: Code = Code::Other(100);
 pub(crate) const NO_VLAN_FILTERING: &str =
     "it needs CONFIG_BRIDGE_VLAN_FILTERING; remove vlan and vlanTrunk from the network, or boot another kernel";
 
-/// Returns the error of CHECK for a difference.
+/// Returns the error with which CHECK reports that `object` differs from its description.
 pub(crate) fn drift(object: impl Display, difference: impl Display) -> Error {
     Error::new(DRIFT, format!("{object} {difference}"))
 }
 
-/// Returns the error of CHECK for an object that does not exist.
+/// Returns the error with which CHECK reports that `object` does not exist.
 pub(crate) fn missing(object: impl Display) -> Error {
     drift(object, "is missing")
 }

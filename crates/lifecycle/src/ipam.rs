@@ -2,14 +2,14 @@
 
 use cni::{AddResult, Attachment, Error};
 
-/// An IPAM plugin, bound to the current CNI request. The methods pass its errors on.
+/// An IPAM plugin, bound to the current CNI request. Each method calls the plugin, and returns the plugin's error.
 pub trait Ipam {
     /// Reserves addresses for the attachment.
     fn add(&self) -> Result<AddResult, Error>;
     /// Releases the attachment's addresses. Succeeds also if none are reserved.
     fn del(&self) -> Result<(), Error>;
-    /// Whether the plugin is a DHCP client. It releases the addresses through the endpoint's link, so DEL and GC must
-    /// call it first.
+    /// Whether the IPAM plugin is a DHCP client. Such a plugin sends its DHCPRELEASE through the endpoint's link, so
+    /// DEL and GC must call the plugin before they delete the link.
     fn is_dhcp(&self) -> bool {
         false
     }

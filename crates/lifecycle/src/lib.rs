@@ -3,6 +3,10 @@
 //! Drivers describe networks and endpoints as values of the crate `model`. This crate creates, compares and deletes the
 //! described objects through [`model::Kernel`]. It knows no driver, and makes no system call.
 //!
+//! A *verb* is one of these commands. A *sandbox* is a container's network namespace, and an *endpoint* is the
+//! container's interface in one network. An *owner* identifies an endpoint by network name, container id and interface
+//! name. A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `verbs` | one module for each verb of a driver, and one for chained plugins |

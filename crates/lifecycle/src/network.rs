@@ -16,9 +16,11 @@ use crate::resources::routing::{rule, unreachable};
 
 /// Deletes a network's shared objects if it has no endpoint left on this host.
 ///
-/// Every DEL moves its link to another group before it looks for other endpoints. So of two concurrent DELs for the
-/// last endpoints, at least one finds the network empty. A concurrent ADD is either found here, or it gets the lock
-/// later and finds that shared objects are missing.
+/// Endpoints are counted by their link group, and every DEL takes its own link out of that group before it counts. So
+/// if the last two endpoints are deleted concurrently, at least one DEL finds the network empty.
+///
+/// A concurrent ADD is safe, too. Either its link is counted here, or the ADD gets the host lock later and creates the
+/// missing shared objects again.
 pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, network: &Network) -> Result<(), Error> {
     if has_endpoint(kernel, name, &network.endpoint_links)? {
         return Ok(());
@@ -39,7 +41,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // Such a network has no shared objects to delete, so skip the search.
+        // A network whose endpoints have no links has no shared objects either. Report it as in use, so that the caller
+        // skips the clean-up.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
@@ -63,7 +66,8 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
             failures.add(delete_parents(kernel, name, &network.resources));
         }
         (_, LinkLifetime::UntilGc) => {
-            // Endpoints may be left on a bridge that the configuration named before.
+            // The caller has searched only the configured bridge. Search all links, because endpoints may remain on a
+            // bridge that an earlier configuration named.
             if kernel.has_link_of_group(0, network_group(name))? {
                 return Ok(());
             }
@@ -110,8 +114,10 @@ pub(crate) fn delete_unused_links(
     failures.into_result()
 }
 
-/// Deletes links of a network whose endpoints are in the sandboxes: all links that cnm has created for the network,
-/// then parents that nothing uses any more. A parent may have been created for another network.
+/// Deletes the host links of a network whose endpoints have links only in sandboxes, such as a macvlan network.
+///
+/// First deletes the links that cnm has created for the network, except VLAN interfaces. Several networks can share a
+/// VLAN interface as their parent, so it is deleted only if nothing uses it any more.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
     let links = kernel.links(Netns::Host, 0)?;
     let is_created = created_for(name);
@@ -124,7 +130,8 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     let (vlans, non_vlans): (Vec<&Link>, Vec<&Link>) =
         links.iter().partition(|link| matches!(link.kind, LinkKind::Vlan { .. }));
     let mut failures = Failures::default();
-    // The kernel deletes the host's macvlan with the dummy that is its parent.
+    // Deleting a dummy parent also deletes the host's macvlan on it. That is harmless: `delete_links` ignores links
+    // that are already gone.
     let created: Vec<&Link> = non_vlans.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
     for vlan in vlans.into_iter().filter(|link| is_created(link) || is_named(link)) {

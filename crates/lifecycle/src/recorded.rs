@@ -11,7 +11,7 @@ pub(crate) fn required_result<D: Driver>(
 ) -> Result<AddResult, Error> {
     match previous {
         Some(previous) => Ok(previous.clone()),
-        // The reference's loopback plugin needs no result, either.
+        // A driver without a link works without prevResult, like the reference plugin `loopback`.
         None if driver.endpoint(owner, Mac([0; 6])).link.is_none() => Ok(AddResult::default()),
         None => Err(Error::config("Required prevResult missing")),
     }
@@ -47,7 +47,8 @@ pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
     interface?.mac.parse().ok()
 }
 
-/// Replaces the name of the host's veth in an endpoint's resources, for a veth that the reference plugins have named.
+/// Replaces the host-side veth's name in an endpoint's resources. This is needed if the reference plugins created the
+/// veth, because they name it differently.
 pub(crate) fn rename_link(resources: &mut [Resource], from: &str, to: &str) {
     for resource in resources {
         if let Resource::Port { link, .. }

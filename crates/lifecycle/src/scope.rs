@@ -1,4 +1,4 @@
-//! Which side of an attachment CHECK and REPAIR look at.
+//! Selects whether CHECK and REPAIR examine the whole attachment, only its objects on the host, or only the essentials.
 
 use model::{Intent, Netns, Resource};
 
@@ -45,8 +45,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // These resources count as the host's although they have firewall tables in the sandbox: a container loses the
-        // tables only as a side effect of flushing its rule set.
+        // Treat these resources as the host's, so that a host-only repair restores their firewall tables in the
+        // sandbox. A container does not delete these tables on purpose, only as a side effect of `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -139,10 +139,10 @@ impl<'kernel> Session<'kernel> {
 
             for (answer, change) in self.kernel.apply(netns, &changes).into_iter().zip(&changes) {
                 match answer {
-                    // An identical route or rule is no conflict.
+                    // Ignore EEXIST: an identical route or rule already exists.
                     Err(error)
                         if error.errno == EEXIST && matches!(change, Change::AddRoute(_) | Change::AddRule(_)) => {}
-                    // A kernel without IPv6 or without policy routing needs no rule.
+                    // Skip a routing rule if the kernel lacks policy routing or IPv6.
                     Err(error)
                         if [EOPNOTSUPP, EAFNOSUPPORT].contains(&error.errno)
                             && matches!(change, Change::AddRule(_)) => {}
@@ -194,9 +194,10 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Whether ADD may skip a sysctl that it cannot write. Optional sysctls of the sandbox may be skipped. Optional
-    /// sysctls of the host may protect it from containers, so they are skipped only if the link has IPv6 disabled. The
-    /// exception is `accept_dad`, which only speeds up the first connection.
+    /// Whether ADD may skip a sysctl that it cannot write. Only optional sysctls may be skipped.
+    ///
+    /// On the host, a sysctl such as `accept_ra` protects against containers, so it is skipped only if its link has
+    /// IPv6 disabled. `accept_dad` is always skipped, because it only speeds up the first connection.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         if !sysctl.optional {
             return Ok(false);

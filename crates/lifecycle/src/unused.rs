@@ -1,4 +1,5 @@
-//! Links of networks whose configuration was deleted, so that no plugin can be asked to remove them.
+//! Finds and deletes the stale host links of networks whose configuration was deleted. Without a configuration, no
+//! plugin's DEL or GC can be called for them.
 
 use cni::Error;
 use model::{HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group};
@@ -22,12 +23,14 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     }
 
     let has_index = |index: u32| created.iter().any(|link| link.index == index);
-    // The parent of a veth is its other end, which is deleted with it.
+    // Find links that are stacked on one of the network's links. Exclude veths: their `parent` is only their peer,
+    // which is deleted together with them.
     let is_on_created =
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
     let group = network_group(network);
     let uses = |link: &Link| link.group == group || is_on_created(link);
-    // Links of these kinds in the network's group belong to another host that shares the kernel.
+    // In another namespace, links of these kinds do not show that this host's network is in use. If they are in the
+    // network's link group, they belong to a nested host, such as a cluster node in a container.
     let is_of_host = |link: &Link| {
         matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
     };
@@ -41,7 +44,8 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
 /// Deletes and returns the links that [`unused_links`] lists. The network's routing rules and routes of last resort are
 /// deleted with the links.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
-    // An ADD of an overlay or macvlan network holds this lock until its endpoint can be seen.
+    // Take the host lock, so that a network does not look unused during an ADD. An overlay's or macvlan's ADD holds the
+    // lock until its endpoint's link exists.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let links = delete_under_lock(lock.kernel(), network)?;
     drop(lock);
@@ -53,7 +57,7 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
 fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {
-        // A network that exists without containers still has its shared rules after the last DEL.
+        // Also delete the shared firewall rules. Some networks, such as ingress overlays, keep them after the last DEL.
         kernel.firewall().remove_shared(network)?;
         rule::delete_all(kernel, network)?;
         unreachable::delete_all(kernel, network)?;

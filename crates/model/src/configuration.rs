@@ -53,7 +53,7 @@ pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
     }
 }
 
-/// Returns the firewall backend for masquerading: the key `ipMasqBackend`, or the one that the host prefers. `None`
+/// Returns the firewall backend for masquerading: the key `ipMasqBackend`, or else the host's default backend. `None`
 /// unless masquerading is `wanted`.
 ///
 /// # Errors

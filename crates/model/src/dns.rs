@@ -46,7 +46,7 @@ pub fn is_domain_name(text: &str) -> bool {
 
 /// The DNS server of the host's container networks.
 pub trait DnsServer {
-    /// Sets the cookie that identifies the sandbox's network namespace, if it has one.
+    /// Passes the kernel's unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if it is available.
     /// [`Kernel::dns_server`](crate::Kernel::dns_server) calls this method before it returns the server.
     fn set_netns_cookie(&mut self, _cookie: Option<u64>) {}
 

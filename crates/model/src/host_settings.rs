@@ -1,4 +1,4 @@
-//! What a link of the host was like before it was moved into a sandbox.
+//! Saves a host link's name, group, state and alias while the plugin `host-device` lends the link to a container.
 
 use crate::Owner;
 use crate::owner::{MAX_ALIAS, cut};
@@ -15,7 +15,9 @@ pub struct HostSettings {
     pub group: u32,
     /// Whether the link was up (`IFF_UP`).
     pub up: bool,
-    /// The link's original alias (`IFLA_IFALIAS`). It is lost if it does not fit into cnm's alias.
+    /// The alias (`IFLA_IFALIAS`) that the link had before ADD. ADD overwrites the alias with these saved settings, and
+    /// appends the original text. If the result would exceed the kernel's limit of 255 bytes, the original text is left
+    /// out and cannot be restored.
     pub alias: String,
 }
 

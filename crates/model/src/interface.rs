@@ -1,4 +1,5 @@
-//! Configures the link in a sandbox with the addresses and routes of a lease, for all drivers.
+//! Configures the link in a sandbox with the addresses and routes of a *lease*, which is the IPAM plugin's result. All
+//! drivers use this module.
 //!
 //! The reference plugins do this in `ipam.ConfigureIface`.
 
@@ -17,7 +18,7 @@ enum Announce {
     Never,
 }
 
-/// Sets the interface of each address in a lease: its index in `interfaces` of the result.
+/// Assigns all addresses in the IPAM result `lease` to one interface, given by its index in the result's `interfaces`.
 ///
 /// # Errors
 /// When the lease has no address.
@@ -50,7 +51,7 @@ pub fn has_family(ips: &[Ip], family: Family) -> bool {
     ips.iter().any(|ip| Family::of(ip.address.addr()) == family)
 }
 
-/// Returns whether a route of a lease is a default route of this family.
+/// Returns whether a route from an IPAM result is a default route for this address family.
 #[must_use]
 pub fn is_default_route(route: &cni::Route, family: Family) -> bool {
     route.dst.prefix_len() == 0 && Family::of(route.dst.addr()) == family
@@ -71,7 +72,8 @@ pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     }
 }
 
-/// Returns the resources that configure a container's link with a lease: its addresses, the state up, and its routes.
+/// Returns the resources that apply the IPAM result `lease` to a container's link: they add the addresses, bring the
+/// link up, and add the routes.
 #[must_use]
 pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> {
     resources(link, lease, dad, Announce::Never)
@@ -134,14 +136,14 @@ fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     route.gw.or_else(|| gateways.find(|gateway| gateway.is_ipv6() == route.dst.addr().is_ipv6()))
 }
 
-/// Returns whether a route of a lease leads out of the network: it has a gateway, or is a default route. Internal
-/// networks drop such routes.
+/// Returns whether a route from an IPAM result leads out of the network: it has a gateway, or is a default route.
+/// Internal networks drop such routes.
 #[must_use]
 pub fn leaves_network(route: &cni::Route, ips: &[Ip]) -> bool {
     next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop))) || route.dst.prefix_len() == 0
 }
 
-/// Converts a route of a lease into the form for the kernel.
+/// Converts a route from an IPAM result to the route that is sent to the kernel.
 fn kernel_route(route: &cni::Route, ips: &[Ip]) -> Route {
     let cni::Route { dst, priority, table, scope, mtu, advmss, .. } = *route;
     Route { priority, table, scope, mtu, advmss, ..Route::new(dst, next_hop(route, ips)) }

@@ -1,7 +1,8 @@
-//! Names, groups and tags by which DEL and GC find the objects of an attachment in the kernel.
+//! Link names, link groups and tags by which DEL and GC find an attachment's objects in the kernel.
 //!
-//! All of them are computed from the network's name, the container id and the interface name. So no state file is
-//! needed.
+//! An object's *owner* is the attachment that it belongs to, identified by network name, container id and interface
+//! name. A *tag* is a pair of hashes of these values, stored in link aliases and firewall comments. Everything here is
+//! computed from the three values, so no state file is needed.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use ipnet::IpNet;
 use crate::Mac;
 use crate::hash::{hash, hex_of_sha512};
 
-/// The highest two bits of [`Owner::route_metric`].
+/// The value of the two highest bits (`01`) in every [`Owner::route_metric`], by which such metrics are recognised.
 const ROUTE_METRICS: u32 = 1 << 30;
 
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
@@ -59,13 +60,13 @@ pub fn shared_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
 }
 
-/// Returns whether a group is [`shared_group`] of some network.
+/// Returns whether a link group marks the shared links, such as the bridge, of any network ([`shared_group`]).
 #[must_use]
 pub const fn is_shared_group(group: u32) -> bool {
     group & !GROUP_HASH_MASK == SHARED_GROUPS
 }
 
-/// Returns whether a group is [`network_group`] or [`leaving_group`] of some network.
+/// Returns whether a link group marks the endpoints of any network ([`network_group`] or [`leaving_group`]).
 #[must_use]
 pub const fn is_endpoint_group(group: u32) -> bool {
     matches!(group & !GROUP_HASH_MASK, LEAVING_GROUPS | ENDPOINT_GROUPS)
@@ -151,7 +152,7 @@ impl Owner {
         metric >> 30 == ROUTE_METRICS >> 30
     }
 
-    /// Returns the tag in the firewall rules and link aliases of this attachment.
+    /// Returns this attachment's tag: the hashes that identify it in firewall comments and link aliases.
     #[must_use]
     pub fn tag(&self) -> OwnerTag {
         OwnerTag {
@@ -170,8 +171,8 @@ impl Owner {
         cut(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment of a firewall element that all attachments of a container may have: the tag, 16 digits of a
-    /// hash of the container id, then the human-readable names.
+    /// Returns the comment for an nftables element that may belong to any of a container's attachments. The comment has
+    /// this attachment's tag, a 16-digit hash of the container id, and then the human-readable names.
     #[must_use]
     pub fn container_comment(&self) -> String {
         let container = OwnerTag::short_hash(&self.container);
@@ -310,7 +311,7 @@ impl OwnerTag {
         digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(digits)
     }
 
-    /// Returns the tag of objects that the endpoints of `network` share.
+    /// Returns the tag that marks an object as shared by all endpoints of `network`. Its endpoint hash is all zeros.
     #[must_use]
     pub fn shared(network: &str) -> Self {
         Self { network: hex_of_sha512(network, HASH_DIGITS), endpoint: "0".repeat(HASH_DIGITS) }
@@ -340,7 +341,8 @@ impl OwnerTag {
         hex_of_sha512(network, HASH_DIGITS)
     }
 
-    /// Reads the names of the foreign links from an alias made by [`Owner::full_alias`].
+    /// Returns the names of the network's links that another program has created, as listed in an alias made by
+    /// [`Owner::full_alias`].
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
         alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN))
     }

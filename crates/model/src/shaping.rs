@@ -13,7 +13,7 @@ use crate::Owner;
 const TICKS_IN_8_US: u64 = 125;
 /// Ticks of the packet scheduler in a second.
 const TICKS_PER_SECOND: u64 = 15_625_000;
-/// The longest burst, in ticks, of kernels that store it as 32 bits of nanoseconds.
+/// The longest burst duration, in packet scheduler ticks, on kernels that store it as a 32-bit number of nanoseconds.
 const LONGEST_BUFFER: u32 = u32::MAX >> 6;
 /// The burst, in bytes, that container runtimes pass if the user has set none. The library go-cni uses 2^32 - 1 bits.
 const UNSET_BURST: u32 = u32::MAX / 8;
@@ -28,7 +28,7 @@ pub const UNLIMITED_CLASS: u16 = 0x1;
 /// Minor number of the class for limited traffic, as in the reference plugin.
 pub const LIMITED_CLASS: u16 = 0x30;
 
-/// A limit as configurations have it: an average rate, and a burst that may exceed it.
+/// A configured rate limit: an average rate, and a burst size by which traffic may briefly exceed the rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimit {
     /// The average rate in bytes per second, never 0.
@@ -71,7 +71,7 @@ impl RateLimit {
         u64::from(self.burst) * 1_000_000 / self.rate.max(1)
     }
 
-    /// Returns whether a burst takes more than 32 bits of ticks.
+    /// Returns whether the burst's duration, in packet scheduler ticks, overflows a 32-bit number.
     fn overflows(self) -> bool {
         self.microseconds().saturating_mul(TICKS_IN_8_US) / 8 > u32::MAX.into()
     }
@@ -110,7 +110,7 @@ pub struct TokenBucket {
     pub rate: u64,
     /// Bytes that may wait in the queue.
     pub limit: u32,
-    /// How long the largest burst takes, in ticks.
+    /// The burst size, expressed as the time to send it at `rate`, in packet scheduler ticks (64 ns).
     pub buffer: u32,
 }
 
@@ -171,7 +171,7 @@ pub struct HtbClass {
     pub minor: u16,
     /// The rate of the class in bytes per second.
     pub rate: u64,
-    /// How long the largest burst takes, in ticks; 0 leaves it to the kernel.
+    /// The burst size, expressed as the time to send it at `rate`, in ticks of 64 ns. With 0, the kernel chooses.
     pub buffer: u32,
 }
 

@@ -7,7 +7,7 @@ use cni::json::{Json, Node};
 
 use crate::{Change, Link, LinkName, Mac, Owner, OwnerTag};
 
-/// The JSON key under which the file of saved settings stores the owner's tag.
+/// The JSON key, in the file of saved settings, whose value identifies the attachment (`OwnerTag`).
 const TAG: &str = "cnm";
 /// The longest file name that Linux allows (`NAME_MAX`), in bytes.
 const LONGEST_NAME: usize = 255;
@@ -109,15 +109,15 @@ impl Attributes {
 /// The file with the settings that a link had before `tuning` changed them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedAttributes {
-    /// Tag of the attachment; `None` in files of the reference plugin.
+    /// The hashes that identify the attachment; `None` if the reference plugin has written the file.
     pub tag: Option<OwnerTag>,
     /// The previous settings.
     pub attributes: Attributes,
 }
 
 impl SavedAttributes {
-    /// Returns the name of the file, as in the reference plugin. If that would be too long, it is made from the owner's
-    /// tag.
+    /// Returns the name of an attachment's file of saved settings, as in the reference plugin. If that name would be
+    /// too long, a name made of the attachment's hashes is used.
     #[must_use]
     pub fn file_name(owner: &Owner) -> String {
         let name = format!("{}_{}.json", owner.container, owner.ifname);

@@ -2,8 +2,8 @@
 
 use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 
-/// The marker after the tag in the comment of an object from an earlier release. Do not change the words: 0.1.0 writes
-/// them, too.
+/// The words in a firewall comment that mark the object as taken over from an earlier release. They follow the
+/// comment's leading hashes (the tag). Do not change the words: 0.1.0 writes them, too.
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {

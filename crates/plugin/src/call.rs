@@ -59,7 +59,7 @@ pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, Error> {
     Ok(linux::find_holder(address)?)
 }
 
-/// Returns the owner of the objects that a request creates or deletes.
+/// Returns the identity of the request's attachment: network name, container id and interface name.
 pub(crate) fn owner(request: &Request) -> Owner {
     Owner::new(request.network.as_str(), request.container_id.as_str(), request.ifname.as_str())
 }

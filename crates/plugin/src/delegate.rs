@@ -1,7 +1,8 @@
 //! Finds other plugins in `CNI_PATH` and calls them, usually for IPAM.
 //!
-//! A delegate gets the environment and the configuration of this plugin. Only `vxlan-overlay` changes `ipam` in it. If
-//! the delegate is a link to the executable of this plugin, or a copy of it, it is called without a child process.
+//! The called plugin, the *delegate*, gets this plugin's environment and configuration. Only `vxlan-overlay` changes
+//! the configuration's `ipam` object first. If the delegate is a link to the executable of this plugin, or a copy of
+//! it, it is called without a child process.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -35,7 +36,7 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
     if kind.contains('/') {
         return Err(Error::internal(format!("invalid plugin name: {kind}")));
     }
-    // An empty entry would be the current directory.
+    // Skip empty entries, which would make the search look in the current directory.
     let directories: Vec<&str> = path.split(':').filter(|directory| !directory.is_empty()).collect();
     if directories.is_empty() {
         return Err(Error::internal("no paths provided"));
@@ -113,7 +114,7 @@ pub(crate) fn refuse_to_be_ipam(kind: &str) -> Result<(), Error> {
 /// The IPAM plugin of a network, and the request that it gets.
 pub(crate) struct Delegate<'a> {
     program: PathBuf,
-    /// The plugin, if it is in the executable of this process.
+    /// The IPAM plugin's implementation, if it is built into this executable and needs no child process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
     /// Whether cnm has a plugin of this name.
     has_cnm_name: bool,

@@ -24,7 +24,7 @@ const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
 /// The extension of a cleanup file while it is being written.
 const TEMPORARY: &str = "new";
 
-/// Adds cleanups to the file of an endpoint.
+/// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
     // cnm's Kubernetes pod has a private /run, into which only the host's lock files are mounted. The host would not
     // see a file there, so use /run only if it is on the same file system as the host lock.
@@ -55,7 +55,7 @@ fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result
     file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
 }
 
-/// DEL: executes the cleanups of an endpoint, and deletes its file.
+/// DEL: removes the objects that REPAIR has listed in the endpoint's cleanup file, and then deletes the file.
 ///
 /// # Errors
 /// Lists everything that could not be removed. Then the file stays.
@@ -85,7 +85,7 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
     failures.into_result()
 }
 
-/// Executes the cleanups in a file, and deletes it.
+/// Removes the objects that a cleanup file lists, and then deletes the file.
 fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Error> {
     if let Some((Attachment { container_id, ifname }, cleanups)) = read(path) {
         lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;

@@ -7,8 +7,9 @@ use crate::programs::systemctl;
 
 /// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
 ///
-/// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. Ordering cnm's units after
-/// Docker is not possible, because Docker needs `overlay-agent` and the network driver while it starts.
+/// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. If cnm enabled forwarding
+/// first, the policy would stay accept. Ordering cnm's units after Docker is not possible, because Docker needs
+/// `overlay-agent` and the network driver while it starts.
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
     let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");

@@ -50,8 +50,8 @@ pub fn replace(
     written
 }
 
-/// Overwrites a file with fewer lines, without allocating space. A reader may see a mixture of old and new lines, so
-/// use it only if [`replace`] finds the disk full.
+/// Overwrites a file in place with shorter content, which needs no free disk space. A reader may see a mixture of old
+/// and new lines, so use it only if [`replace`] finds the disk full.
 ///
 /// # Errors
 /// If the file does not exist, or is shorter than the content.

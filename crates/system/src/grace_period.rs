@@ -18,7 +18,7 @@ use crate::process::{pidfd, prepare_child};
 
 /// The inode of the machine's own PID namespace (`PROC_PID_INIT_INO`).
 const INITIAL_PID_NAMESPACE: u64 = 0xefff_fffc;
-/// Programs that reap orphans if they are the first process of a container.
+/// Init programs that are known to reap orphaned processes when they run as a container's PID 1.
 const REAPERS: [&str; 6] = ["systemd", "tini", "catatonit", "docker-init", "podman-init", "dumb-init"];
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);

@@ -17,9 +17,10 @@ use nix::time::ClockId;
 
 use crate::user_namespace::run_path;
 
-/// Protects the links and firewall rules that several endpoints share. Only root can open it, like `/run/xtables.lock`,
-/// because every process that can open a file can lock it. Each endpoint also has a byte-range lock in this file,
-/// which is independent of the flock(2) on the whole file.
+/// The file of the host lock, which protects the links and firewall rules that several endpoints share. Each endpoint
+/// also has a byte-range lock in this file, which is independent of the flock(2) on the whole file.
+///
+/// Only root can open the file, like `/run/xtables.lock`. Otherwise any user could take the lock and block all plugins.
 pub const HOST_LOCK: &str = "/run/cnm.lock";
 /// Keeps two `cnm` commands from changing a sandbox at once. Each sandbox has a byte-range lock in this file.
 pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
@@ -40,8 +41,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 static PROCESS_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 /// How often the wait is interrupted to check the timeout.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Whether this process has reached the timeout, and has got no lock since. The clean-up after a failed ADD needs
-/// the lock, too, and does not wait again.
+/// Whether this process's last wait for a lock has timed out. The next attempt then does not wait: otherwise the
+/// rollback of the failed ADD, which needs the lock too, would wait for a second timeout.
 static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
 /// The kind of a lock.
@@ -122,7 +123,8 @@ pub fn lock_host(mode: LockMode) -> Result<File, KernelError> {
     open_and_lock(HOST_LOCK, Lock::File(mode))
 }
 
-/// Locks the files of the DNS server, and its start and end. The lock is released when the returned file is closed.
+/// Takes the lock that serializes changing the DNS server's files, starting the server and stopping it. The lock is
+/// released when the returned file is closed.
 ///
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
@@ -155,7 +157,7 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
-    // No network has a space in its name.
+    // Reuse the network locks. This lock's name cannot be a network's name, because it contains a space.
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
@@ -176,10 +178,10 @@ pub fn lock_file(file: &File) -> io::Result<()> {
     acquire(file, Lock::File(LockMode::Exclusive), timeout())
 }
 
-/// Opens a file that only root can open, or creates it.
+/// Opens a lock file. If it is missing, creates it with access only for its owner.
 ///
-/// If `/run` is read-only, for example in a container, the file is in the directory of host-local. Then other processes
-/// for which `/run` is read-only have the same lock.
+/// If `/run` is read-only, for example in a container, uses a file in `FALLBACK_DIRECTORY` instead. That lock only
+/// excludes other processes that also use the fallback.
 fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -243,7 +245,7 @@ impl Alarm {
         // SAFETY: the handler does nothing, so it can run at any time.
         unsafe { sigaction(Signal::SIGALRM, &action) }?;
 
-        // With musl, nix has no event for a single thread.
+        // Direct the signal to this thread by hand: with musl, the crate nix does not offer `SIGEV_THREAD_ID`.
         const SIGEV_THREAD_ID: libc::c_int = 4;
         let mut event = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGALRM, si_value: 0 }).sigevent();
         event.sigev_notify = SIGEV_THREAD_ID;

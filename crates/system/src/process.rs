@@ -187,7 +187,8 @@ pub(crate) fn start(call: &Call<'_>, stderr: Stdio) -> io::Result<Child> {
 pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     if let Some(parent) = parent {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-        // The parent may have ended before prctl(2).
+        // If the parent exited before the prctl(2) above, the kernel sends no death signal. So check that it is still
+        // there.
         if nix::unistd::getppid().as_raw().cast_unsigned() != parent {
             return Err(Errno::ESRCH.into());
         }

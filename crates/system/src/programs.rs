@@ -66,8 +66,8 @@ pub fn run_call(call: &Call<'_>) -> Result<String, KernelError> {
     Err(KernelError::other(what(), format!("{}: {message}", output.ending())))
 }
 
-/// Whether a file is one of cnm's binaries, which contain the path of the host lock in all releases. The file is only
-/// read, because an unknown file is not safe to execute.
+/// Whether a file is one of cnm's binaries. Searches the file for the string `/run/cnm.lock`, which the binaries of all
+/// releases contain. The file is only read, because an unknown file is not safe to execute.
 pub fn is_own_binary(path: &Path) -> io::Result<bool> {
     contains(path, crate::lock::HOST_LOCK)
 }

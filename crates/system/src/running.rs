@@ -1,4 +1,4 @@
-//! Running processes that this process has not started.
+//! Finds, inspects and signals processes that are not children of this process.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;

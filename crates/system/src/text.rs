@@ -33,7 +33,7 @@ pub fn parse_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Re
     parse(text).or_else(|_| parse(&to_plain(text)))
 }
 
-/// Replaces no-break spaces, typographic quotes and other line ends, and removes invisible characters.
+/// Converts no-break spaces and typographic quotes to ASCII, and CR and CRLF to LF. Removes invisible characters.
 fn to_plain(text: &str) -> String {
     let plain = |character: char| match character {
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{ad}' => None,

@@ -116,7 +116,7 @@ impl<'a> Node<'a> {
 
     /// Returns an error with code 7 for `key`, without its value: `<path>.<key>: <what>`.
     ///
-    /// For messages that already contain the value, or if the value is wrong only in combination with others.
+    /// Use it if `what` already contains the value, or if the value is wrong only in combination with other keys.
     #[must_use]
     pub fn key_error(&self, key: &str, what: impl Display) -> Error {
         Error::config(format!("{}: {what}", self.path_of(key)))

@@ -59,7 +59,7 @@ fn explain_invisible_mistake(text: &str, error: &serde_json::Error) -> Option<Er
 /// Explains a syntax error that comes from another language, such as a comment or Python's `True`. Returns `None` for
 /// other errors.
 fn explain_foreign_syntax(text: &str, error: &serde_json::Error) -> Option<Error> {
-    /// The texts with which a mistake begins, its name, and advice.
+    /// Each entry has the prefixes that reveal a mistake, the mistake's name for the message, and the fix.
     const MISTAKES: [(&[&str], &str, &str); 4] = [
         (&["//", "/*", "#"], "a comment", "delete it: JSON has no comments"),
         (&["```", "~~~"], "a Markdown fence", "delete the lines before and after the JSON object"),

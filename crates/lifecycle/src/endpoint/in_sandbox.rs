@@ -1,4 +1,5 @@
-//! Endpoints whose link is in the sandbox only. On the host they have at most routes.
+//! Endpoints whose only link is in the sandbox (the container's network namespace), such as a macvlan. On the host they
+//! have at most routes.
 //!
 //! The host finds such a link through the netns ID of the sandbox. The link is created in the network's link group. A
 //! second netlink message then sets the alias, which identifies the endpoint.
@@ -18,7 +19,7 @@ use crate::errors::{Failures, after_cleanup, apply_all, drift, missing};
 use crate::network::delete_if_unused;
 use crate::session::Session;
 
-/// Writes the owner into the alias of a new link. Deletes the link if that fails.
+/// Sets a new link's alias, so that the alias names the attachment (`owner`). Deletes the link if that fails.
 pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
     let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), owner.alias(&[])));
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
@@ -45,7 +46,7 @@ pub(crate) fn delete(
     }
 }
 
-/// Whether there may be links on the host that were created for the network, under this or an earlier configuration.
+/// Whether cnm may have created host links for the network, under its current or an earlier configuration.
 fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Error> {
     if network.lifetime == LinkLifetime::UntilLastEndpoint {
         return Ok(true);
@@ -58,8 +59,8 @@ fn may_have_links(kernel: &mut dyn Kernel, network: &Network) -> Result<bool, Er
     Ok(false)
 }
 
-/// Deletes the endpoint's link in the sandbox, and returns whether it was there. It is searched for by its name, then
-/// by its alias, because the container may have renamed it.
+/// Deletes the endpoint's link in the sandbox, and returns whether the link existed. Searches by name first and then by
+/// alias, because the container may have renamed the link.
 fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) -> Result<bool, Error> {
     if !kernel.has_sandbox() {
         return Ok(false);
@@ -79,8 +80,10 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
     Ok(!links.is_empty())
 }
 
-/// Deletes the endpoint's link in whatever namespace it is: the container may have moved it. A link of the network
-/// without alias belongs to an ADD that was killed, because every ADD holds the host lock until the alias is set.
+/// Searches the other network namespaces for the endpoint's link and deletes it: the container may have moved the link.
+///
+/// Also deletes the network's links that have no alias. A running ADD holds the host lock until it has set the alias,
+/// and this function takes that lock. So such a link can only be left over from a killed ADD.
 fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &LinkSpec) -> Result<(), Error> {
     let tag = owner.tag();
     let group = network_group(&owner.network);
@@ -113,7 +116,7 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
     let Some(name) = &network.access_link else { return Ok(()) };
     let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(()) };
     let routes = match kernel.routes(Netns::Host, link.index) {
-        // The DEL of the last endpoint has deleted the link just now, and the routes with it.
+        // Ignore ENODEV: a concurrent DEL of the last endpoint has just deleted the link, and with it the routes.
         Err(error) if error.errno == ENODEV => return Ok(()),
         other => other?,
     };
@@ -134,7 +137,8 @@ pub(crate) fn remove_invalid(
     let tags: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
     let metrics: HashSet<u32> = valid.iter().map(Owner::route_metric).collect();
     let mut failures = Failures::default();
-    // Under the lock, a link without alias belongs to an ADD that was killed.
+    // A running ADD holds the host lock until it has set its link's alias. So once GC has the lock, a link without an
+    // alias is left over from a killed ADD, and can be deleted.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     failures.add(delete_selected_in_other_netns(lock.kernel(), kind, &|link| {
         link.group == group && OwnerTag::read(&link.alias).is_none_or(|tag| !tags.contains(&tag))
@@ -155,7 +159,8 @@ pub(crate) fn check(
     scope: Scope,
 ) -> Result<(), Error> {
     let object = format!("{} {} in the sandbox", spec.kind.name(), spec.name);
-    // Even `Scope::Host` checks that the link exists: deleting its parent on the host deletes the link, too.
+    // Check that the link exists even if CHECK is limited to the host (`Scope::Host`): deleting the parent interface on
+    // the host also deletes this link in the sandbox.
     let link = find_described(session, spec)?;
     if scope == Scope::Host {
         return Ok(());
@@ -166,7 +171,7 @@ pub(crate) fn check(
         None => None,
     };
     let parent = parent.map_or(0, |parent| parent.parent_for(&spec.kind));
-    // In mode passthru, a macvlan has the parent's MAC address.
+    // Do not expect the described MAC address: in mode passthru, a macvlan has its parent's address instead.
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
         return Err(drift(object, "does not have a parent on the host"));

@@ -1,9 +1,9 @@
 //! Endpoints whose link is an existing host link, for example a network card: ADD moves it into the sandbox, and DEL
 //! gives it back.
 //!
-//! The alias of the link records its owner and its original settings on the host. The alias is set first and removed
-//! last, so DEL and GC find the link after a kill, and after the kernel has moved it back because the sandbox was
-//! deleted.
+//! The alias of the link records the attachment that uses the link (its *owner*), and the link's original settings on
+//! the host. The alias is set first and removed last, so DEL and GC find the link after a kill, and after the kernel
+//! has moved it back because the sandbox was deleted.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,8 @@ use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
 pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
-    // While the lock is held, no other ADD is moving a link. So a host link with an owner in its alias is stale.
+    // The lock keeps other ADDs from moving a link at the same time. So if a link on the host has an alias that names
+    // an attachment, the alias is stale and the link can be reused.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
@@ -38,7 +39,8 @@ pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str)
     moved.map_err(|cause| after_cleanup(cause.into(), give_back_locked(kernel, owner)))
 }
 
-/// Looks up the host's link `device`. If an earlier attachment has left it marked or renamed, restores it first.
+/// Looks up the host's link `device`. If the link still has cnm's alias from an earlier attachment, first restores the
+/// original name and settings that this alias records.
 fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
     let missing = || {
         Error::internal(format!("failed to find host device: there is no interface {device}"))
@@ -93,7 +95,8 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
     restore_marked_links(kernel, &|other| *other == tag)
 }
 
-/// Whether the reference plugin has moved the link: its alias is the name on the host.
+/// Whether the reference plugin `host-device` seems to have moved the link. That plugin stores the link's original name
+/// in the alias, so this tests whether the alias looks like an interface name.
 fn is_from_reference_plugin(link: &Link) -> bool {
     !link.alias.is_empty() && link.alias.len() <= 15 && !link.alias.contains(['/', ':', ' '])
 }
@@ -106,7 +109,8 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     restore_marked_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
-/// Restores the original settings of the host links whose alias has an owner that `wanted` selects.
+/// Restores the original settings of host links that still have cnm's alias from an attachment. `wanted` selects the
+/// attachments.
 fn restore_marked_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, 0)? {
@@ -119,7 +123,7 @@ fn restore_marked_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> b
     failures.into_result()
 }
 
-/// Restores the settings of a link on the host, the alias last.
+/// Restores a host link's original settings. The alias is restored last, because it is the only record of the settings.
 fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Result<(), Error> {
     let index = || LinkName::Index(link.index);
     let mut changes = Vec::new();

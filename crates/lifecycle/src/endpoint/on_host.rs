@@ -19,11 +19,12 @@ use crate::resources::link::index_of_attached;
 use crate::session::Session;
 use crate::veth::host_end;
 
-/// Deletes an endpoint. `link` is its link on the host, if it exists; `known` are its firewall rules, if they are
-/// known.
+/// Deletes an endpoint. `link` is its host-side veth, if that exists. `known` describes its firewall rules, if the
+/// caller knows them.
 ///
-/// The port is disabled first, so no packet passes without the rules. The link gets another group, so it does not count
-/// as an endpoint any more. Firewall rules are deleted before the link.
+/// First, the veth is moved to another link group, so that it stops counting as an endpoint. Its bridge port is
+/// disabled, so that no packet passes unfiltered during the next steps. Then the firewall rules are deleted before the
+/// veth.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,
@@ -63,8 +64,8 @@ pub(crate) fn find(
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
-        // A reference plugin's veth that `cnm upgrade` has marked counts as an endpoint, so DEL must find it even
-        // without a sandbox.
+        // `cnm upgrade` sets cnm's alias on veths that the reference plugins created, but keeps their names. Such a
+        // veth counts as an endpoint, so DEL must find it even if the sandbox is gone: use the name in prevResult.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
@@ -122,8 +123,8 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether a link in a group of the network is the host's end of an endpoint that is not `valid`. The name decides,
-/// because the alias is missing if ADD was killed.
+/// Whether GC must delete `link`, which is in one of the network's link groups: it is a host-side veth whose name is
+/// not in `valid`. Names are compared instead of aliases, because a killed ADD may not have set the alias.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
@@ -170,7 +171,8 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
     let is_port = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(is_port)) {
-        // Check the kind: if the configured bridge has changed, the recorded interface is the old bridge.
+        // Accept only a veth. If the configuration names another bridge than at ADD, the search above has mistaken the
+        // old bridge in prevResult for the veth.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
@@ -194,7 +196,9 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Links with another name are from the reference plugins, and have an alias only if `cnm upgrade` has set it.
+    // If the link has this attachment's alias, rewrite the alias only if its list of other programs' links has changed.
+    // Otherwise set the alias only on a link with cnm's name. A link with another name comes from the reference
+    // plugins, and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {

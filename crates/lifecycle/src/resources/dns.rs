@@ -1,4 +1,4 @@
-//! Entries of the DNS server, for the plugin `dnsname`.
+//! Registers a container's names with the host's DNS server and checks them, for the plugin `dnsname`.
 
 use cni::Error;
 use model::DnsEntry;

@@ -6,7 +6,7 @@ use model::{LinkName, Netns};
 use crate::errors::{drift, missing};
 use crate::session::Session;
 
-/// Refuses a sandbox whose lo has other than loopback addresses, as the reference's loopback plugin does.
+/// Fails if the sandbox's `lo` has a non-loopback address, like the reference plugin `loopback`.
 pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Error> {
     session.flush()?;
     let lo = session.link(Netns::Sandbox, "lo")?.unwrap_or_default();

@@ -1,4 +1,7 @@
 //! One module for each kind of resource: how ADD creates it, and how CHECK compares it.
+//!
+//! A *resource* is a kernel object or setting that a plugin has described, such as an address, a route or a sysctl. It
+//! belongs to one endpoint, or is shared by all endpoints of a network.
 
 pub(crate) mod address;
 pub(crate) mod bridge;
@@ -56,7 +59,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     session.flush()
 }
 
-/// Creates what is missing of a network, in order. Objects that exist are neither changed nor listed.
+/// Creates a network's missing shared resources, in order. Existing objects are not changed, and not dumped by netlink.
 pub(crate) fn ensure_all(
     session: &mut Session<'_>,
     network: &str,
@@ -110,7 +113,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::Dns(entry) => dns::check(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::check(session, entries)?,
             Resource::OnlyLoopbackLink => loopback::check_alone(session)?,
-            // The container may change its own sysctls.
+            // Do not check sysctls: the container is allowed to change its own.
             Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
             Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
         }

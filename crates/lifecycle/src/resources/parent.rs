@@ -1,4 +1,4 @@
-//! Parents of macvlans and ipvlans.
+//! Finds, creates and deletes parent interfaces: the links on which macvlan and ipvlan links are stacked.
 
 use cni::Error;
 use model::{Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
@@ -8,7 +8,8 @@ use super::link_errors::check_mtu;
 use crate::errors::missing;
 use crate::session::Session;
 
-/// Finds the parent, or creates it as `created_as` says.
+/// Looks up the parent interface `name`. If it is missing, creates it from the description `created_as`, or fails if
+/// there is no description.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,

@@ -1,8 +1,8 @@
-//! Limits for the traffic between a sandbox and the host, for the plugin `bandwidth`.
+//! Rate limits for the traffic between a sandbox and the host, for the plugin `bandwidth`.
 //!
-//! Traffic to the sandbox is limited by a queueing discipline at the host's end of the veth pair. Traffic from the
-//! sandbox arrives there, where it cannot be queued; so it is redirected to an ifb device, whose queueing discipline
-//! limits it.
+//! A queueing discipline (qdisc) can only delay outgoing packets. Traffic to the sandbox leaves through the host-side
+//! veth, so a qdisc on that veth limits it. Traffic from the sandbox is incoming on that veth, so it is redirected to
+//! an ifb device and limited by the ifb device's qdisc.
 
 mod compare;
 mod ifb;
@@ -157,7 +157,7 @@ fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflic
 
 /// Sends deletions. Objects that do not exist are no error.
 fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> {
-    // The kernel says EINVAL if there is a discipline of another kind.
+    // Also ignore EINVAL: the kernel returns it if the link's qdisc is not of the kind that is to be deleted.
     apply_all(kernel, Netns::Host, changes, &[ENOENT, ENODEV, EINVAL])
 }
 
@@ -168,7 +168,8 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
     let ifb = failures.or_default(ifb::find(kernel, owner));
     if let Some(port) = failures.or_default(find_remaining_port(kernel, owner)) {
         let mut changes = vec![QdiscChange::DeleteTbf, QdiscChange::DeleteHtb];
-        // Only an attachment with an ifb device has created the ingress discipline.
+        // ADD creates the ingress qdisc only together with an ifb device. Without that device, any ingress qdisc
+        // belongs to another program and must stay.
         if ifb.is_some() {
             changes.push(QdiscChange::DeleteIngress);
         }

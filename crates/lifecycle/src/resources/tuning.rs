@@ -112,7 +112,7 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     };
     for (key, wanted) in &tuning.variables {
         let actual = kernel.sysctl(Netns::Sandbox, key)?.unwrap_or_else(|| "missing".into());
-        // The kernel prints lists with tabs, whatever they were written with.
+        // Compare word by word: the kernel prints a sysctl's values with tabs, even if they were written with spaces.
         if !actual.split_whitespace().eq(wanted.split_whitespace()) {
             return differs(format!("configured value of /proc/sys/{key}"), wanted, &actual);
         }

@@ -6,8 +6,8 @@ use model::Netns;
 use crate::errors::{drift, missing};
 use crate::session::Session;
 
-/// Fails unless the host has a link of this name and kind. The kernel would also add ports to a link of another kind,
-/// such as a bond.
+/// Fails unless the host has a link of this name and kind. The kind must be checked here, because the kernel would also
+/// attach a container's veth to the wrong kind of master, such as a bond.
 pub(crate) fn check(session: &mut Session<'_>, name: &str, kind: &str) -> Result<(), Error> {
     let error = match session.link(Netns::Host, name)? {
         Some(link) if link.kind.name() == kind => return Ok(()),

@@ -107,11 +107,11 @@ impl<D: Driver> PendingAdd<'_, D> {
     }
 }
 
-/// Waits until a bridge port forwards. Before that the first packets of the container would be lost.
+/// Waits until a new bridge port forwards frames. If ADD returned earlier, the container's first packets would be lost.
 fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let link = session.kernel.wait_up(&LinkName::Index(link.index))?;
-    // Both ends of a new veth pair have the same MTU.
+    // Both ends of a new veth pair have the same MTU, so this saves looking up the container's end.
     session.set_unknown_mtu(link.mtu);
 
     match link.operstate_name() {

@@ -136,7 +136,8 @@ pub fn check_chained<C: Chained>(
             && let Intent::Publish(publication) = intent
             && publication.backend == Backend::Iptables
         {
-            // Do not expect cnm's masquerading rules: the reference plugin creates fewer rules.
+            // The reference plugin has published this port, and creates fewer masquerading rules than cnm. So do not
+            // require these rules.
             publication.masquerade = Hairpin::Off;
         }
     }
@@ -175,7 +176,7 @@ pub fn gc_chained<C: Chained>(
     let owners = owners_of(network, valid);
     let mut failures = Failures::default();
 
-    // The kinds of objects are the same for every owner.
+    // Pass a placeholder attachment: a plugin lists the same kinds of objects to clean up for every attachment.
     for cleanup in plugin.cleanups(&Owner::new(network, "", "")) {
         match cleanup {
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove_invalid(plugin, network, &owners)),

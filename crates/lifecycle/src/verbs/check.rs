@@ -26,7 +26,8 @@ impl<D: Driver> Verbs<'_, D> {
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        // The reduced CHECK skips DHCP: the reference plugin's daemon may hold the lease instead of cnm's daemon.
+        // Nomad's reduced CHECK (`Scope::Essentials`) skips DHCP. The reference plugin's daemon may hold the lease, so
+        // cnm's check could fail, and Nomad would kill a working container.
         if let Some(ipam) = ipam.filter(|ipam| scope != Scope::Essentials || !ipam.is_dhcp()) {
             ipam.check()?;
         }
@@ -51,7 +52,8 @@ impl<D: Driver> Verbs<'_, D> {
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
-        // If the reference plugin has created the veth pair: cnm's name for the host's end, and its actual name.
+        // Holds the host-side veth's expected name and its actual name if they differ, which means that the reference
+        // plugin has created the veth pair.
         let mut renamed = None;
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
@@ -109,8 +111,9 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks that the alias of the veth `port` lists the network's links that another program has created. The repair
-/// watcher needs that list; endpoints of earlier releases lack it.
+/// Checks that the alias of the veth `port` lists the network's links that another program has created, such as an
+/// administrator's bridge. After such a link is deleted, only this list shows `cnm repair --watch` that the link was
+/// not cnm's. Endpoints of earlier releases lack the list.
 fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

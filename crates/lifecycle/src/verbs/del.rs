@@ -106,7 +106,7 @@ pub(crate) fn undo<D: Driver>(
     failures.into_result()
 }
 
-/// Brings down what ADD has brought up for an endpoint without a link of its own (lo).
+/// Brings down the links that ADD has brought up. Used for drivers that create no link and only bring up `lo`.
 fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Error> {
     let mut failures = Failures::default();
     for resource in resources {
@@ -117,8 +117,8 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     failures.into_result()
 }
 
-/// Derives an endpoint's firewall intents from the addresses in its link's alias. Returns `None` if the alias belongs
-/// to another owner or does not list the addresses.
+/// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in its link's
+/// alias. Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
     if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
         return None;
@@ -130,8 +130,8 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
     intents_of_result(driver, owner, &AddResult { ips, ..AddResult::default() })
 }
 
-/// Derives an endpoint's firewall intents from the addresses in `result`. Returns `None` if `result` lacks a needed
-/// value; the firewall then searches all rules for the owner.
+/// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in `result`.
+/// Returns `None` if `result` lacks a needed value; the firewall then has to search all rules for this endpoint's.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));

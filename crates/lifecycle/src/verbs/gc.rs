@@ -42,7 +42,7 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// Returns the owners of some attachments of a network.
+/// Converts attachments (container id and interface name) to `Owner` values, which also carry the network name.
 pub(crate) fn owners_of(network: &str, attachments: &[Attachment]) -> Vec<Owner> {
     attachments.iter().map(|Attachment { container_id, ifname }| Owner::new(network, container_id, ifname)).collect()
 }

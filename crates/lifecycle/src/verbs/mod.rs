@@ -1,5 +1,5 @@
-//! The verbs of a driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in a module of its own.
-//! The module `chained` has the verbs of chained plugins.
+//! The CNI commands (*verbs*) of a network driver: [`Verbs::add`], `del`, `check`, `repair`, `gc` and `status`, each in
+//! a module of its own. The module `chained` has the verbs of chained plugins.
 
 mod add;
 pub(crate) mod chained;
@@ -23,7 +23,7 @@ pub struct Verbs<'a, D> {
 }
 
 impl<'a, D> Verbs<'a, D> {
-    /// Creates the verbs of `driver`. `ipam` is `None` if the network has no addresses.
+    /// Prepares to run CNI commands with `driver`. `ipam` is `None` if the network assigns no addresses.
     #[must_use]
     pub const fn new(driver: &'a D, ipam: Option<&'a dyn Ipam>) -> Self {
         Self { driver, ipam, request: None, scope: Scope::All }

@@ -46,8 +46,8 @@ impl<D: Driver> Verbs<'_, D> {
             }
             None => Ok(()),
         };
-        // Without a DHCP lease, the sandbox must not get the address. Still repair the host: the path to the DHCP
-        // server may be what is broken.
+        // If the DHCP lease could not be restored, the sandbox must not get the address. Still repair the host's side,
+        // because a fault there may be why the DHCP server is unreachable.
         let scope = if leased.is_ok() { scope } else { Scope::Host };
         scope.limit(&mut endpoint.resources);
         scope.limit(&mut join.endpoint);
@@ -64,7 +64,7 @@ struct Attached<'a> {
     join: &'a Join,
     /// The result of ADD.
     previous: &'a AddResult,
-    /// The interface of the sandbox in the result.
+    /// The container's interface, as the result of ADD lists it.
     interface: Option<&'a Interface>,
     request: Option<&'a Request>,
     scope: Scope,
@@ -127,7 +127,7 @@ impl Attached<'_> {
         let is_in_sandbox = match (spec.netns, OwnerTag::read(&link.alias)) {
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
             (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
-            // The reference plugins set no alias.
+            // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_in_sandbox {
@@ -171,7 +171,8 @@ impl Attached<'_> {
         }
     }
 
-    /// Restores the MAC address of the interface in the sandbox, unless another attachment has taken its place.
+    /// Restores the container interface's MAC address from prevResult, unless the interface with that name belongs to
+    /// another attachment by now.
     fn repair_mac(&self, session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
         let Some(link) = session.link(Netns::Sandbox, &self.owner.ifname)? else { return Ok(()) };
         let is_other = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());

@@ -1,5 +1,5 @@
-//! Divides the subnet of an overlay into host subnets, which function names call *parts*. Each host assigns addresses
-//! from its own host subnet.
+//! Divides an overlay's subnet into *host subnets*: ranges from which only one host assigns container addresses, such
+//! as 10.94.7.0/24 out of 10.94.0.0/16.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,8 +1,10 @@
-//! Ports that are published on every host of an overlay (`ingress`).
+//! Addresses for the routing mesh (`ingress`), which publishes a port on every host of an overlay.
 //!
 //! The host to which a client connects may forward the packets to a container on another host. The packets keep the
-//! client's source address, but the replies must return through the forwarding host. So that host addresses each remote
-//! container by an *ingress address* from a range of its own.
+//! client's source address, but the replies must return through the forwarding host.
+//!
+//! So each host has its own range of *ingress addresses*, and uses one as a stand-in for each remote container. The
+//! container replies from that address, which shows to which host the reply must return.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,13 +12,13 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::Family;
 
-/// All IPv4 ingress addresses. They are reserved (RFC 1112, class E), so hardly any network has them, and Linux routes
-/// them.
+/// The range of IPv4 ingress addresses, the routing mesh's stand-ins for remote containers. The range is reserved (RFC
+/// 1112, class E), so hardly any network uses it, but Linux routes it.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
 /// All IPv6 ingress addresses: a random prefix (RFC 4193), followed by an IPv4 ingress address.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
 
-/// Returns all ingress addresses of a family.
+/// Returns the range from which the routing mesh takes its stand-in addresses for remote containers.
 #[must_use]
 pub const fn ingress_addresses(family: Family) -> IpNet {
     if family.is_v6() { IpNet::V6(ADDRESSES6) } else { IpNet::V4(ADDRESSES4) }
@@ -40,7 +42,7 @@ pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     }
 }
 
-/// Returns whether an address is an ingress address.
+/// Returns whether `address` is an ingress address: a stand-in by which the routing mesh reaches a remote container.
 #[must_use]
 pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)

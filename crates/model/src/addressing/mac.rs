@@ -23,7 +23,8 @@ impl Mac {
     /// so the ARP entries of its neighbours stay valid.
     ///
     /// For IPv4 it is `02:42` and the four bytes of the address, as Docker did up to version 27. For IPv6 it is `06`
-    /// and a hash of the address: the addresses of two hosts of an overlay differ only in the middle.
+    /// and a hash of the whole address. The last bytes alone would not be unique, because containers on two hosts of an
+    /// overlay may have addresses that differ only in the middle.
     #[must_use]
     pub fn of_ip(address: IpAddr) -> Self {
         match address {
@@ -38,7 +39,8 @@ impl Mac {
         }
     }
 
-    /// Returns the MAC address of a host's own gateway in an overlay. `host` must be different on each host.
+    /// Returns the gateway MAC address for an overlay in which each host has its own gateway address. `host` is a
+    /// number that must be different on each host.
     #[must_use]
     pub const fn of_gateway(host: u32) -> Self {
         let [a, b, c, d] = host.to_be_bytes();

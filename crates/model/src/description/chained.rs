@@ -17,8 +17,8 @@ pub struct Adjustment {
 
 /// What DEL and GC remove for a chained plugin: one kind of object that it may have created.
 ///
-/// The objects are found by the owner alone, because the runtime may call DEL without prevResult, runtimeConfig and
-/// sandbox.
+/// The objects are found by network name, container id and interface name alone, because the runtime may call DEL
+/// without prevResult, runtimeConfig and sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cleanup {
     /// Firewall rules.
@@ -28,11 +28,11 @@ pub enum Cleanup {
     Tuning(String),
     /// Limits for the traffic between the sandbox and the host.
     Shaping,
-    /// An entry of the DNS server.
+    /// The container's names in the host's DNS server.
     Dns,
     /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
-    /// The redirection of ingress addresses in the sandbox.
+    /// The sandbox's NAT rules that accept connections from an overlay's routing mesh.
     IngressTarget,
     /// The membership of the container's link in the VRF with this name.
     VrfPort(String),

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use crate::{DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule};
 
-/// Read access to the host, for drivers that read their configuration.
+/// Read-only access to the host's links and routes, which a plugin needs to complete its configuration.
 pub trait Host {
     /// Looks up a link of the host; `None` if it does not exist.
     fn link(&self, name: &LinkName) -> Result<Option<Link>, KernelError>;

@@ -4,8 +4,9 @@ use cni::{AddResult, Interface};
 
 use crate::{Host, KernelError, LinkName, Owner};
 
-/// Returns whether a cnm driver has attached the container, which shows in the name of the host-side veth in
-/// `prevResult`. Only cnm's drivers delete shared firewall rules with the last endpoint.
+/// Returns whether a cnm driver has attached the container, judging by the host-side veth's name in `prevResult`.
+/// Chained plugins may share firewall rules between containers only in that case, because other drivers would not
+/// delete the shared rules with the last endpoint.
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();

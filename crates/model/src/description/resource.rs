@@ -71,18 +71,19 @@ pub enum SharedResource {
     },
     /// A policy routing rule. It is deleted with the network's last endpoint.
     Rule(RoutingRule),
-    /// A route of last resort ([`Route::unreachable`]). It is deleted with the network's last endpoint.
+    /// An `unreachable` route ([`Route::unreachable`]) that applies while a subnet's real route is missing. It is
+    /// deleted with the network's last endpoint.
     Unreachable(Route),
-    /// Entries of a port's forwarding table.
+    /// Static FDB entries of a bridge port (`bridge fdb`).
     Fdb {
         /// Name of the port.
         link: String,
         /// The FDB entries that the port must have.
         entries: Vec<FdbEntry>,
-        /// Delete entries that flood to hosts which are not in `entries`.
+        /// Whether to delete existing flood entries (all-zero MAC address) for hosts that `entries` does not list.
         exact: bool,
     },
-    /// Permanent neighbours of a link.
+    /// Permanent neighbour entries of a link (`ip neigh`).
     Neighbours {
         /// Name of the link.
         link: String,
@@ -157,9 +158,9 @@ pub enum Resource {
     Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),
-    /// Static entries of a bridge.
+    /// The bridge's static FDB and neighbour entries for this endpoint.
     BridgeEntries(BridgeEntries),
-    /// Rules of the firewall.
+    /// Firewall rules, described by their goal (intent), such as "masquerade this subnet".
     Firewall(Intent),
     /// Settings of the link in the sandbox, and sysctls. DEL restores the previous settings of the link.
     Tuning(Tuning),
@@ -167,11 +168,11 @@ pub enum Resource {
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
-    /// The sandbox accepts packets to ingress addresses.
+    /// NAT rules in the sandbox that accept the connections which other hosts forward for an overlay's routing mesh.
     IngressTarget(IngressTarget),
     /// A link in the sandbox belongs to a VRF.
     VrfPort(VrfPort),
-    /// An entry of the DNS server.
+    /// The container's names in the host's DNS server.
     Dns(DnsEntry),
     /// The sandbox has no link except lo. Only CHECK uses this.
     OnlyLoopbackLink,
@@ -180,7 +181,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    /// Returns the firewall intent; `None` for other resources.
+    /// Returns the description of the wanted firewall rules if this is a `Firewall` resource, and `None` otherwise.
     #[must_use]
     pub const fn intent(&self) -> Option<&Intent> {
         if let Self::Firewall(intent) = self { Some(intent) } else { None }

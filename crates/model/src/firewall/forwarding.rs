@@ -4,7 +4,8 @@ use ipnet::IpNet;
 
 use crate::Backend;
 
-/// The key of [`Forwarding::accepts_published`], in the plugin `firewall` and in the host's settings.
+/// The configuration key for [`Forwarding::accepts_published`]. The plugin `firewall` and the host's firewall settings
+/// use the same key.
 pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
 
 /// Accepts forwarded packets of an attachment that the host's own policy would drop. The ingress policy says which

@@ -25,7 +25,7 @@ pub struct Publication {
     /// networks, packets from outside go to the first network with a default route, because the replies leave through
     /// that network.
     pub has_default_route: bool,
-    /// Which packets to the endpoint get the host's address as source.
+    /// Which packets to the published ports are masqueraded (hairpin NAT).
     pub masquerade: Hairpin,
     /// The firewall backend in which the rules are created.
     pub backend: Backend,
@@ -130,7 +130,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// Which packets to a published port get the host's address as source.
+/// Which packets to a published port are masqueraded, so that their source is the host's address (hairpin NAT).
 ///
 /// Without this masquerading, an endpoint replies directly to a client in its own network. The client drops the reply,
 /// because it expects the reply from the host's address.

@@ -13,7 +13,8 @@ pub enum Change {
     Up(LinkName, bool),
     /// Switches a link's promiscuous mode on or off (`IFF_PROMISC`).
     Promisc(LinkName, bool),
-    /// Sets [`Link::nf_call_iptables`](crate::Link::nf_call_iptables) of a bridge.
+    /// Makes a bridge pass the frames that it forwards through the IP firewall
+    /// ([`Link::nf_call_iptables`](crate::Link::nf_call_iptables)).
     NfCallIptables(LinkName),
     /// Switches a link's all-multicast mode on or off (`IFF_ALLMULTI`).
     AllMulticast(LinkName, bool),
@@ -54,7 +55,7 @@ pub enum Change {
     /// Sets a static FDB entry, replacing any entry for the same MAC address. A flood entry (all-zero MAC address) is
     /// appended instead.
     SetFdb(LinkName, FdbEntry),
-    /// Deletes an entry of a forwarding table.
+    /// Deletes an FDB entry (`bridge fdb del`).
     DeleteFdb(LinkName, FdbEntry),
     /// Sets a permanent neighbour. It replaces another entry for the same IP address.
     SetNeighbour(LinkName, Neighbour),
@@ -68,16 +69,17 @@ pub enum Change {
     AddRule(RoutingRule),
     /// Deletes a policy routing rule.
     DeleteRule(RoutingRule),
-    /// Adds a rule for packets from one address.
+    /// Adds a policy routing rule for one source address (`ip rule add from ADDRESS`).
     AddSourceRule(SourceRule),
-    /// Deletes a rule for packets from one address.
+    /// Deletes the policy routing rule for one source address (`ip rule del from ADDRESS`).
     DeleteSourceRule(SourceRule),
     /// Deletes a link.
     DeleteLink(LinkName),
     /// Deletes all links of a group (`IFLA_GROUP`). The kernel takes about 20 ms for each request that deletes links,
     /// no matter how many.
     DeleteGroup(u32),
-    /// Deletes a link in another namespace: the id that the host has for the namespace, and the link's index there.
+    /// Deletes a link in another network namespace. The values are the namespace's id on the host (nsid), and the
+    /// link's index in that namespace.
     DeleteInOtherNetns(i32, u32),
 }
 

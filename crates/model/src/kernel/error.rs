@@ -11,20 +11,20 @@ use crate::errno::{EACCES, EOPNOTSUPP, EPERM};
 pub struct KernelError {
     /// The request, as verb and object: `create address 10.1.2.3/24 on eth0`.
     pub what: String,
-    /// Number of errno(3); 0 if the error is not from the kernel.
+    /// The errno value; 0 if the error is not from the kernel.
     pub errno: i32,
     /// The message of the kernel (`NETLINK_EXT_ACK`) or of a program, or advice. May be empty.
     pub message: String,
 }
 
 impl KernelError {
-    /// Returns an error with a number of errno(3).
+    /// Creates an error with an errno value.
     #[must_use]
     pub fn new(what: impl Into<String>, errno: i32, message: impl Into<String>) -> Self {
         Self { what: what.into(), errno, message: message.into() }
     }
 
-    /// Returns an error that is not from the kernel, and has no number.
+    /// Creates an error that is not from the kernel, and so has no errno.
     #[must_use]
     pub fn other(what: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new(what, 0, message)

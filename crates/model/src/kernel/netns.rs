@@ -1,4 +1,4 @@
-//! The network namespaces of a call.
+//! Distinguishes the two network namespaces in which a plugin works: the host's and the container's.
 
 use std::fmt;
 

@@ -206,8 +206,9 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have the sysctl. Another error if the kernel refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// Creates rules in the sandbox that redirect packets for ingress addresses to the container's own addresses.
-    /// Deletes the rules if `target` has no addresses.
+    /// Creates the sandbox's NAT rules for an overlay's routing mesh. Other hosts forward connections to stand-in
+    /// (ingress) addresses, and the rules redirect them to the container's own addresses. Deletes the rules if `target`
+    /// has no addresses.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
     /// Returns whether the sandbox has all rules of [`Kernel::set_ingress_target`].

@@ -5,7 +5,7 @@ use std::fmt;
 /// Flags of a bridge port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PortFlags {
-    /// `IFLA_BRPORT_MODE`: send frames back out of the port by which they came in.
+    /// Hairpin mode (`IFLA_BRPORT_MODE`): whether the bridge may send a frame back out of the port on which it arrived.
     pub hairpin: bool,
     /// `IFLA_BRPORT_ISOLATED`: no frames to other isolated ports.
     pub isolated: bool,

@@ -13,7 +13,8 @@ pub enum MacvlanMode {
     Bridge = 4,
     /// The only macvlan on its parent, with the parent's MAC address.
     Passthru = 8,
-    /// Receives only from listed MAC addresses. No configuration can ask for it.
+    /// The macvlan receives frames only from listed source MAC addresses. cnm recognises this mode but cannot create
+    /// it.
     Source = 16,
 }
 

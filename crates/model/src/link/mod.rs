@@ -48,7 +48,8 @@ pub struct LinkSpec {
     pub up: bool,
     /// Whether the link is in promiscuous mode (`IFF_PROMISC`).
     pub promisc: bool,
-    /// See [`Link::nf_call_iptables`]. It is set after the link is created.
+    /// Whether this bridge passes forwarded frames through the IP firewall ([`Link::nf_call_iptables`]). The flag is
+    /// set after the link is created.
     pub nf_call_iptables: bool,
     /// Sysctls that are set once, right after the link is created: (path below `/proc/sys`, value). Sysctls that the
     /// kernel does not have are ignored, for example if IPv6 is disabled.
@@ -83,8 +84,8 @@ impl LinkSpec {
         self.parent.as_ref().map_or(self.netns, |parent| parent.netns)
     }
 
-    /// Returns the name of the parent, or of the bridge that the link is a port of. It is in
-    /// [`LinkSpec::requested_in`].
+    /// Returns the name of the link's parent, or else of its bridge. That link is in the network namespace that
+    /// [`LinkSpec::requested_in`] returns.
     #[must_use]
     pub fn attached_to(&self) -> Option<&str> {
         self.parent.as_ref().map(|parent| &parent.name).or(self.master.as_ref()).map(String::as_str)

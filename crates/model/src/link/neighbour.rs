@@ -1,4 +1,4 @@
-//! Entries of forwarding tables and neighbour tables.
+//! FDB entries (`bridge fdb`) and neighbour entries (`ip neigh`).
 
 use std::fmt;
 use std::net::IpAddr;

@@ -20,7 +20,7 @@ pub struct Vxlan {
     pub local: IpAddr,
     /// Multicast group for frames without a known destination; `None` if forwarding entries name the hosts.
     pub group: Option<IpAddr>,
-    /// Index of the link that outer packets leave by; 0 leaves it to the routes.
+    /// Index of the link through which the encapsulated packets leave. With 0, the routing table decides.
     pub underlay: u32,
     /// Whether the device learns from received frames which host has which MAC address.
     pub learning: bool,

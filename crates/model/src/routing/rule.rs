@@ -42,8 +42,8 @@ pub struct RoutingRule {
     pub dst: IpNet,
     /// What the kernel does with matching packets.
     pub action: RuleAction,
-    /// The network that the rule belongs to ([`network_group`]), 0 for none. The kernel stores it as a firewall mark.
-    /// The mask is 0, so the mark is not compared with packets.
+    /// Identifies the network that the rule belongs to ([`network_group`]); 0 for none. Routing rules have no comment,
+    /// so the value is stored as the rule's `fwmark`. The mask is 0, so the value does not affect which packets match.
     pub network: u32,
 }
 
@@ -66,8 +66,8 @@ impl RoutingRule {
         let rule = |priority, dst, action| Self { priority, iif: device.to_owned(), dst, action, network };
         let everywhere = [IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)];
         let everywhere = everywhere.map(|any| IpNet::new_assert(any, 0));
-        // Repeat the kernel's `lookup local` rule: it normally has priority 0, but hosts with VRFs move it after all
-        // other rules.
+        // Repeat the kernel's `lookup local` rule. It normally comes first, but hosts with VRFs move it after all other
+        // rules. The `prohibit` rule would then drop packets to the host itself.
         let to_host = everywhere.iter().map(|all| rule(TO_HOST, *all, RuleAction::Lookup(LOCAL)));
         let to_subnets = subnets.iter().map(|subnet| rule(TO_SUBNET, subnet.trunc(), RuleAction::Lookup(MAIN)));
         let to_others = everywhere.iter().map(|all| rule(TO_OTHERS, *all, RuleAction::Prohibit));
@@ -82,7 +82,8 @@ impl RoutingRule {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };
         let everywhere = IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0);
         vec![
-            // Repeat the kernel's `lookup local` rule, because hosts with VRFs move it after all other rules.
+            // Repeat the kernel's `lookup local` rule. Hosts with VRFs move it after all other rules, so the `prohibit`
+            // rules below would drop packets to the host itself.
             rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(LOCAL)),
             // `iif lo` matches the packets that the host itself sends.
             rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(MAIN)),

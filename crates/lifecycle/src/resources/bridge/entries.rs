@@ -1,6 +1,7 @@
-//! The static entries that a bridge has for an endpoint, in its forwarding table and in its neighbour table.
+//! A bridge's static entries for an endpoint: an FDB entry for the MAC address, and neighbour (ARP and NDP) entries for
+//! the IP addresses. An overlay's control plane reads these entries to learn this host's containers.
 //!
-//! The kernel deletes the forwarding entry with the port. DEL has to delete the neighbour entries.
+//! The kernel deletes the FDB entry together with the bridge port. DEL has to delete the neighbour entries.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -17,7 +18,8 @@ pub(crate) fn create(session: &mut Session<'_>, entries: &BridgeEntries) -> Resu
     let bridge = session.index(Netns::Host, bridge)?;
     let port = session.index(Netns::Host, port)?;
     let mac = mac_of(session, link)?;
-    // The forwarding entry is first, so a control plane that sees a neighbour also finds its port.
+    // Add the FDB entry before the neighbour entries. When the overlay's control plane sees a new neighbour, it can
+    // then always find the bridge port for the neighbour's MAC address.
     session.queue(Netns::Host, Change::SetFdb(LinkName::Index(port), FdbEntry { mac, vtep: None }));
     for ip in addresses {
         session.queue(Netns::Host, Change::SetNeighbour(LinkName::Index(bridge), Neighbour { ip: *ip, mac }));
@@ -46,10 +48,10 @@ fn mac_of(session: &mut Session<'_>, link: &str) -> Result<Mac, Error> {
     mac.ok_or_else(|| missing(format!("interface {link} in the sandbox")))
 }
 
-/// Deletes the neighbour entries of an endpoint.
+/// Deletes an endpoint's neighbour entries from the bridge.
 ///
-/// The endpoint's addresses are in the alias of its `link` on the host, or in the result of ADD. If both are gone, the
-/// entries that belong to no port are deleted.
+/// Takes the endpoint's IP addresses from the alias of its host-side `link`, or else from prevResult. If neither is
+/// available, deletes all entries that belong to no remaining endpoint.
 pub(crate) fn delete(
     kernel: &mut dyn Kernel,
     bridge: &str,
@@ -62,16 +64,17 @@ pub(crate) fn delete(
     delete_neighbours(kernel, bridge, addresses)
 }
 
-/// Deletes the neighbour entries whose addresses no port of the bridge has. Such entries remain if a container's
-/// namespace was deleted before DEL.
+/// Deletes the bridge's neighbour entries whose IP address belongs to no endpoint on the bridge. Such entries remain if
+/// a container's namespace was deleted before DEL.
 pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), Error> {
     let Some(bridge_link) = kernel.link(Netns::Host, &LinkName::Name(bridge.to_owned()))? else { return Ok(()) };
-    // Listed before the ports: a concurrent ADD sets the alias before it adds the neighbours.
+    // List the neighbours before the ports. ADD writes the addresses into its port's alias before it adds the
+    // neighbours, so in this order a concurrent ADD's entries never look stale.
     let neighbours = kernel.neighbours(Netns::Host, bridge_link.index)?;
     let ports = kernel.links(Netns::Host, bridge_link.index)?;
     let mut used = HashSet::new();
     for port in ports.iter().filter(|port| OwnerTag::read(&port.alias).is_some()) {
-        // Without the addresses of all ports, it is not known which entries are stale.
+        // Delete nothing if a port's alias does not list its addresses: any entry could belong to that port.
         let Some(addresses) = addresses_of(&port.alias) else { return Ok(()) };
         used.extend(addresses);
     }
@@ -87,7 +90,7 @@ fn addresses_of(alias: &str) -> Option<Vec<IpAddr>> {
 }
 
 fn delete_neighbours(kernel: &mut dyn Kernel, bridge: &str, addresses: Vec<IpAddr>) -> Result<(), Error> {
-    // The kernel compares only the IP address.
+    // The MAC address is a placeholder: the kernel finds the entry to delete by the IP address alone.
     let delete = |ip| Change::DeleteNeighbour(LinkName::Name(bridge.to_owned()), Neighbour { ip, mac: Mac([0; 6]) });
     let changes: Vec<Change> = addresses.into_iter().map(delete).collect();
     apply_all(kernel, Netns::Host, &changes, &[ENOENT, ENODEV])

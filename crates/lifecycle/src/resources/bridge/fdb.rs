@@ -1,4 +1,7 @@
-//! Entries of the forwarding tables of bridge ports and VXLAN devices.
+//! Creates and checks the FDB entries (`bridge fdb`) of bridge ports and VXLAN devices.
+//!
+//! A *flood entry* has the all-zero MAC address. It makes a VXLAN device send broadcasts and frames with an unknown
+//! destination to one remote host.
 
 use std::collections::HashSet;
 
@@ -10,7 +13,7 @@ use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
 /// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `exact`,
-/// flood entries for other hosts are deleted.
+/// also deletes the entries that flood frames to a host that is not listed.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if exact && !session.has_created(link) {

@@ -23,7 +23,7 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Never turn hairpin mode off: an overlay's ADD enables it by default.
+    // Keep hairpin mode on even if `flags` lacks it: an overlay's ADD enables the mode without a configuration key.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -34,8 +34,8 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // A later plugin of the chain may have isolated the port, and ADD of an overlay switches the hairpin mode on by
-    // default.
+    // Tolerate two flags that are on although `flags` lacks them: a later plugin of the chain may have isolated the
+    // port, and an overlay's ADD enables hairpin mode by default.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

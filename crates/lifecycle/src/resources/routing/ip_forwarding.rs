@@ -1,4 +1,7 @@
-//! Forwarding of IP packets by the host.
+//! Enables IP forwarding on the host.
+//!
+//! With IPv6 forwarding, the kernel ignores router advertisements unless a link has `accept_ra` 2. So this module also
+//! sets that value on the *uplinks*, the interfaces with a default route.
 
 use cni::Error;
 use model::{Family, Kernel, Link, LinkKind, LinkName, Netns, Sysctl};
@@ -11,7 +14,8 @@ pub(crate) fn sysctl(family: Family) -> Sysctl {
     Sysctl { netns: Netns::Host, key: key.to_owned(), value: "1".to_owned(), optional: false }
 }
 
-/// Enables IP forwarding on the host. For callers other than plugins, which describe it as a resource.
+/// Enables IP forwarding on the host. Plugins do not call this function: they list `SharedResource::IpForwarding` in
+/// their description instead.
 pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), Error> {
     ensure(&mut Session::new(kernel, &mut CallState::default()), family)
 }
@@ -28,12 +32,13 @@ pub(crate) fn ensure(session: &mut Session<'_>, family: Family) -> Result<(), Er
     session.write_sysctl(&sysctl)
 }
 
-/// The link on which cnm sets `accept_ra` to 2, to record that it was cnm that enabled IPv6 forwarding. The value has
-/// no effect on `lo`. If an administrator enabled forwarding, uplinks may ignore router advertisements on purpose.
+/// The link on which cnm sets `accept_ra` to 2 as a marker that cnm has enabled IPv6 forwarding. The value has no other
+/// effect on `lo`. Without the marker, cnm leaves new uplinks alone: an administrator who enabled forwarding may want
+/// them to ignore router advertisements.
 const MARKED_LINK: &str = "lo";
 
-/// Lets the host accept IPv6 router advertisements where it did before. When forwarding is enabled, the kernel deletes
-/// the routes that it has learnt from them and ignores further ones, except on links with `accept_ra` 2.
+/// Sets `accept_ra` to 2 on the uplinks, so that the host keeps its IPv6 routes when forwarding is enabled. With
+/// `accept_ra` 1, the kernel would delete the routes learnt from router advertisements, and ignore new advertisements.
 fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error> {
     let may_be_uplink = |link: &Link| !matches!(link.kind, LinkKind::Bridge { .. });
     for link in find_uplinks(session.kernel, &may_be_uplink)? {
@@ -49,7 +54,8 @@ pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Lin
             return Ok(Vec::new());
         }
     }
-    // Select only network cards, which have no link kind. New virtual links may lead to containers.
+    // Select only physical network cards, whose link kind is empty. A new virtual link may lead to containers, whose
+    // router advertisements the host must not accept.
     find_uplinks(kernel, &|link| link.kind == LinkKind::Other(String::new()))
 }
 
@@ -61,8 +67,9 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
 
 /// Returns the uplinks with `accept_ra` 1, which ignore router advertisements while forwarding is enabled.
 ///
-/// Links without a default route may lead to containers, which must not configure the host. At boot, the host may have
-/// no default route yet: then every link without a master counts if `may_be_uplink` selects it.
+/// Normally only links with a default route count. Other links may lead to containers, whose router advertisements the
+/// host must not accept. At boot, the host may have no default route yet: then every link without a master counts if
+/// `may_be_uplink` selects it.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;
     let mut links = Vec::new();
@@ -75,7 +82,8 @@ fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) 
 
     let mut uplinks: Vec<Link> = Vec::new();
     for link in links {
-        // With 0, NetworkManager or systemd-networkd handles advertisements, not the kernel.
+        // Select only links with `accept_ra` 1. The value 0 usually means that NetworkManager or systemd-networkd
+        // handles router advertisements instead of the kernel.
         let value = kernel.sysctl(Netns::Host, &accept_advertisements(&link.name).key)?;
         if value.as_deref() == Some("1") && uplinks.iter().all(|other| other.index != link.index) {
             uplinks.push(link);

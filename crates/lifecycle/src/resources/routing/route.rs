@@ -1,4 +1,5 @@
-//! Routes, and the order of the default routes of a sandbox with several networks.
+//! Creates and checks routes. If a sandbox has several networks, also chooses the metrics that rank their default
+//! routes.
 
 use cni::{Error, Request};
 use model::configuration::may_replace_gateway;
@@ -42,8 +43,9 @@ pub(crate) fn set_missing_default_metrics(
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = metric_of_add(session, request, route)?;
 
-        // Among IPv4 routes with the same metric, the newest wins. If a network that was connected later has replaced
-        // this gateway, use a higher metric, so that the later network stays the gateway.
+        // Among IPv4 routes with the same metric, the newest wins, so the restored route would take over the traffic.
+        // If a network that was connected later (its link index is higher) uses this metric, choose a higher metric, so
+        // that the later network keeps the traffic.
         let rivals = routes_of_other_links(session, route)?;
         let is_replaced = rivals.iter().any(|rival| rival.link > route.link && rival.priority == route.priority);
         if is_replaced && route.dst.addr().is_ipv4() {
@@ -106,7 +108,7 @@ fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &R
     Ok(free_metric(&rivals, route.priority))
 }
 
-/// Returns the default routes of the sandbox that have the family of `route`, and another link.
+/// Returns the sandbox's default routes that compete with `route`: same address family, but through another link.
 fn routes_of_other_links(session: &mut Session<'_>, route: &Route) -> Result<Vec<DefaultRoute>, Error> {
     let mut routes = session.kernel.default_routes(Netns::Sandbox)?;
     routes.retain(|other| other.family == Family::of(route.dst.addr()) && other.link != route.link);

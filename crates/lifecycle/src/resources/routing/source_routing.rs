@@ -1,4 +1,6 @@
-//! Source-based routing in the sandbox: rules for packets from the addresses of a link, and tables with its routes.
+//! Source-based routing in the sandbox, so that packets leave through the link that has their source address.
+//!
+//! Each address gets a rule (`ip rule add from ADDRESS lookup TABLE`), whose routing table holds the link's routes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -86,8 +88,8 @@ fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet
     Ok(used)
 }
 
-/// Whether a route is moved to the tables of the addresses. Neighbour discovery of IPv6 needs the link-local routes in
-/// `main`.
+/// Whether a route moves from `main` to the per-address routing tables. IPv6 link-local and multicast routes do not
+/// move, because neighbour discovery needs them in `main`.
 fn is_moved(route: &Route) -> bool {
     let is_link_local =
         matches!(route.dst.addr(), IpAddr::V6(dst) if dst.is_unicast_link_local() || dst.is_multicast());
@@ -102,7 +104,7 @@ fn is_subnet_of(route: &Route, source: &Source) -> bool {
     route.gateway.is_none() && route.dst.trunc() == source.address.trunc()
 }
 
-/// Whether a route stays in `main`, too.
+/// Whether a route stays in the table `main` after it was copied to the per-address routing tables.
 fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
     match routing.kept {
         KeptRoutes::Nothing => false,
@@ -127,7 +129,8 @@ fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<
         }
 
         let mut copy = route.clone();
-        // With the same metric, two IPv6 routes would share the traffic.
+        // Raise the metric of a default route through another gateway, so that this address's own gateway is preferred.
+        // With equal metrics, IPv6 would balance the traffic between both gateways.
         let is_other_default = copy.dst.prefix_len() == 0 && source.gateway.is_some() && copy.gateway != source.gateway;
         if is_other_default && copy.has_default_metric() {
             copy.priority += 1;
@@ -150,7 +153,8 @@ fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Optio
     (!exists).then(|| Route::new(IpNet::new_assert(source.address.addr(), 0).trunc(), Some(gateway)))
 }
 
-/// Compares the rules and the default routes.
+/// Checks that each source address has its routing rule. If cnm has chosen the rule's table, also checks that the table
+/// has the default route via the address's gateway.
 pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
     let Some(link) = session.link(Netns::Sandbox, &routing.link)? else {

@@ -1,4 +1,5 @@
-//! Routes of last resort: the kernel refuses packets to a subnet while no other route leads there.
+//! Routes of type `unreachable` with a very high metric. While a subnet has no better route, the kernel refuses packets
+//! to the subnet instead of sending them through the default route.
 
 use cni::Error;
 use model::errno::ESRCH;

@@ -60,7 +60,8 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
 
     match session.apply(Netns::Sandbox, Change::AddRoute(route.clone())) {
         Err(error) if error.errno == EEXIST => Ok(()),
-        // An IPv6 address cannot be a preferred source until duplicate address detection has finished again.
+        // Retry without the preferred source (`src`). Joining the VRF restarts IPv6 duplicate address detection, and
+        // the kernel refuses a tentative address as source.
         Err(error) if error.errno == EINVAL && route.source.is_some() => {
             apply_all(session.kernel, Netns::Sandbox, &[Change::AddRoute(Route { source: None, ..route })], &[EEXIST])
         }
@@ -95,7 +96,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
         };
         let spec = LinkSpec { netns: Netns::Sandbox, up: true, ..LinkSpec::new(name, LinkKind::Vrf { table }) };
         match session.kernel.create(&spec) {
-            // Another call for this sandbox has created it.
+            // Ignore EEXIST: a concurrent call for this sandbox has just created the VRF.
             Err(error) if error.errno == EEXIST => {}
             other => drop(other?),
         }

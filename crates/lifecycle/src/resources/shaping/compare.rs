@@ -1,5 +1,5 @@
-//! Compares limits with their description. What the reference plugin creates for the same configuration is accepted,
-//! too.
+//! CHECK for `bandwidth`: compares the kernel's qdiscs with the configured rate limits. Also accepts the qdiscs that
+//! the reference plugin creates for the same configuration.
 
 use cni::Error;
 use model::{Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping};
@@ -7,7 +7,7 @@ use model::{Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLi
 use super::{find_port, ifb};
 use crate::errors::drift;
 
-/// Compares the limits of an attachment.
+/// Checks that the kernel's qdiscs enforce an attachment's configured rate limits.
 pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<(), Error> {
     let port = find_port(kernel, shaping)?;
     let at_port = kernel.qdiscs(port.index)?;
@@ -30,7 +30,7 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     }
 }
 
-/// Compares the root queueing discipline of a link.
+/// Checks that a link's root qdisc enforces the configured rate limit.
 fn check_root(
     name: &str,
     qdiscs: &Qdiscs,
@@ -63,7 +63,7 @@ fn check_root(
     result.map_err(|difference| drift(object, difference))
 }
 
-/// Compares the default class, and the rate of the limited class.
+/// Checks that an htb qdisc has the expected default class, and that its rate-limited class has the configured rate.
 fn check_classes(qdiscs: &Qdiscs, limit: RateLimit, wanted: u16) -> Result<(), String> {
     let RootQdisc::Htb { default, classes, .. } = &qdiscs.root else { return Ok(()) };
     if *default != wanted {

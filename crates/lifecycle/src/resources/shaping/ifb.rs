@@ -1,7 +1,8 @@
-//! The ifb device that limits what leaves a sandbox.
+//! The ifb (intermediate functional block) device, whose qdisc limits the traffic that a sandbox sends.
 //!
-//! It has the name that the reference plugin gives it. Two interfaces of a container on one network would have the same
-//! name, so the second gets another one. The MAC address says which interface the device belongs to.
+//! As in the reference plugin, the device's name is derived from the network and the container id. If a container has
+//! two interfaces in one network, the names would collide, so the second device gets a different name. The device's MAC
+//! address identifies the container interface that it belongs to.
 
 use std::collections::HashSet;
 
@@ -25,14 +26,14 @@ impl Ifb {
     }
 }
 
-/// Who created a link that has one of the names of an owner's ifb device.
+/// Who created an existing link whose name an attachment would use for its ifb device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Creator {
-    /// cnm, for this endpoint.
+    /// cnm created the device for this attachment.
     Owner,
-    /// The reference plugin, for the same container. The device does not record for which interface.
+    /// The reference plugin created the device for the same container, but it is unknown for which interface.
     Reference,
-    /// Another program, or cnm for another endpoint.
+    /// Another program created the link, or cnm created it for another attachment.
     Other,
 }
 
