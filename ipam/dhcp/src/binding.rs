@@ -1,4 +1,5 @@
-//! What a DHCP server has assigned: an address, and the options with its subnet, routes, DNS servers and times.
+//! A DHCP *binding*: the address that a server has assigned, with the options for subnet mask, routes, DNS servers and
+//! lease times.
 
 use std::net::{IpAddr, Ipv4Addr};
 

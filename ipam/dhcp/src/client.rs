@@ -52,7 +52,7 @@ pub(crate) struct Ack {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     Accepted(Ack),
-    /// The client must not use the address (any more).
+    /// The server has sent a DHCPNAK: the client must not use the address.
     Refused,
     /// No server has replied in time.
     None,

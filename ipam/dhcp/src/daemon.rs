@@ -61,7 +61,8 @@ pub(crate) struct Daemon {
 impl Daemon {
     /// Creates the daemon, and loads the leases that an earlier daemon has saved.
     pub(crate) fn open(settings: DaemonSettings) -> Arc<Self> {
-        // Half of the file descriptors are for network namespaces, a quarter for workers, and the rest for requests.
+        // Budget the file descriptors: half for open network namespaces, a quarter for worker threads, and the rest for
+        // the plugin's requests.
         let files = raise_file_limit();
         let max_workers = (files / 4 / FILES_PER_WORKER).clamp(1, MAX_WORKERS) as usize;
         Arc::new(Self {
@@ -196,7 +197,8 @@ impl Daemon {
         let _lock = lock(socket)?;
         let has_pending_connection =
             poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;
-        // Compare the inode: after a switch back to the reference plugins, their daemon may have a socket at this path.
+        // Remove the socket file only if its inode is still this daemon's. After a switch back to the reference
+        // plugins, their daemon may have created its own socket at this path.
         if !has_pending_connection && inode(socket) == socket_inode {
             file::remove(socket)?;
             let _ = fs::remove_file(log_file(socket));

@@ -1,4 +1,5 @@
-//! The container's interface: opens its DHCP client, and changes its address and routes when the lease changes.
+//! The container's interface: opens its DHCP client, and changes its address and routes when the lease changes. A
+//! *binding* is a leased address with its DHCP options.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -111,7 +112,7 @@ impl Interface {
             match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
                 Ok(()) => {}
                 Err(error) if belongs_to(route, transition.to) => outcome = Err(error),
-                // A route that is not from the lease may fail, because its gateway is outside of the new subnet.
+                // Only warn about a route that is not from the lease: its gateway may be outside of the new subnet.
                 Err(error) => log::warn(format!(
                     "cannot restore a route after the lease of {} changed: {error}",
                     transition.from.address

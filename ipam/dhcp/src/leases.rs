@@ -242,12 +242,13 @@ impl Leases {
         self.check(attachment)
     }
 
-    /// Creates an unconfirmed lease for the address in a REPAIR request.
+    /// Recreates a lost lease from the address in a REPAIR request. The lease is unconfirmed until a server
+    /// acknowledges it.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
         let target = self.open_target(&request.lease)?;
         let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
         if request.wait {
-            // COMPAT(0.1.0): that release brought the interface down at the end of a lease.
+            // COMPAT(0.1.0): bring the interface up, because that release brought it down when a lease ended.
             interface.bring_up()?;
         }
 

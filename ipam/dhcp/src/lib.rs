@@ -197,8 +197,8 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
-        // A missing daemon is fine, because the first ADD starts it. A running daemon is asked, because ADD would fail
-        // if it is not cnm's.
+        // It is fine if no daemon runs, because the first ADD starts it. But query a running daemon: if it is the
+        // reference plugin's daemon, ADD would fail.
         if !daemon.may_have_leases() {
             return Ok(());
         }

@@ -32,7 +32,7 @@ pub(crate) enum DaemonRequest {
         #[serde(skip_serializing_if = "Option::is_none")]
         network: Option<String>,
     },
-    /// A request of a later release.
+    /// A command that this daemon does not know, from the plugin of a later release.
     #[serde(other)]
     Unknown,
 }

@@ -1,4 +1,4 @@
-//! Computes the routes of an interface whose lease has changed.
+//! Computes the routes of an interface whose lease has changed. A *binding* is a leased address with its DHCP options.
 
 use model::{DefaultRoute, Route};
 

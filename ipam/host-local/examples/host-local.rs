@@ -1,4 +1,4 @@
-//! host-local as a program of its own, for the tests in `tests/`. Installed is `plugins/multicall`.
+//! `host-local` as a separate binary, for the tests in `tests/`. Installations use `plugins/multicall` instead.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,7 @@
 //! ADD: chooses an address from each range set, in the order of the reference plugin, and reserves it.
+//!
+//! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
+//! container interface that gets the addresses. The *index* is a cache of the reservation files.
 
 use std::net::IpAddr;
 
@@ -97,7 +100,8 @@ fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allo
     Ok(allocations)
 }
 
-/// Fails if the owner already has an address in a range set, unless it requests a specific address from that set.
+/// Fails if the container's interface (`owner`) already has an address in a range set, unless it requests a specific
+/// address from that set.
 fn refuse_second_address<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
@@ -155,7 +159,8 @@ fn reserve_next<F: FileSystem>(
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }
-            // The index is wrong: another program has changed the directory without the lock.
+            // The index listed the address as free, but it is reserved: another program has changed the directory
+            // without the lock. Rebuild the index from the files.
             Some(_) => store.reread()?,
             None if store.release_old_reservations()? => {}
             None => break,

@@ -23,15 +23,16 @@ pub(crate) struct Boot {
     pub(crate) time: i64,
     /// The kernel's random id of this boot. 0 if it is unknown.
     pub(crate) id: u128,
-    /// Candidates for a tmpfs that was mounted at boot. [`Self::oldest_file_time`] uses the first that is a tmpfs.
+    /// Directories that may be a tmpfs mounted at boot, whose oldest file then bounds the boot time.
+    /// [`Self::oldest_file_time`] uses the first that is a tmpfs.
     directories: &'static [&'static str],
 }
 
 impl Boot {
     /// Calculates when this host was booted.
     pub(crate) fn of_this_host() -> Self {
-        // Read the wall clock first. A pause between the two reads then gives an earlier boot time, which releases no
-        // live reservation.
+        // The boot time is the wall clock minus the uptime. Read the wall clock first, so that a pause between the
+        // reads makes the result too early. A result that is too late could release a running container's address.
         let now = wall_clock();
         let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
         // In a container, /run may be on a disk, but /dev is still a tmpfs.

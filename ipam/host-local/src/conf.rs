@@ -90,8 +90,8 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
     Ok(())
 }
 
-/// Whether the containers are connected to the LAN of the host, so that the host and its router may have addresses of
-/// the same subnet. In other networks, the host has only the gateway's address.
+/// Whether the containers are connected directly to the host's LAN. The host and its router may then use addresses in
+/// the containers' subnet, which must be skipped. In other networks, the host has only the gateway address.
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     Ok(match conf.text("type")? {
         Some("macvlan" | "ipvlan" | "vlan" | "host-device") => true,

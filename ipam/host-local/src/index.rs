@@ -55,7 +55,7 @@ pub(crate) struct Index<'a, F> {
     files: &'a F,
     /// The index file. `None` if this process has built the index, so that all pages are in memory.
     file: Option<File>,
-    /// The loaded pages, by page number. The header (page 0) is not included.
+    /// The pages of the hash table that are in memory, by page number. The header (page 0) is not included.
     pages: BTreeMap<u64, Vec<Entry>>,
     page_count: u64,
     /// When the index was last rebuilt from the files, in nanoseconds since 1970.
@@ -159,7 +159,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         while next <= to.0 {
             let reserved = (*self.bitmap(next) >> (next % 128)).trailing_ones();
             next = next.checked_add(reserved.into())?;
-            // `next` is free, unless the reserved addresses reach the end of this bitmap.
+            // `next` is free, unless skipping the reserved addresses has reached the end of this 128-bit bitmap. In
+            // that case, continue in the following bitmap.
             if reserved == 0 || !next.is_multiple_of(128) {
                 return Some(Address(next)).filter(|free| *free <= to);
             }
@@ -188,8 +189,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
     /// Returns the bitmap that contains an address's bit. Creates the bitmap if it is missing.
     fn bitmap(&mut self, address: u128) -> &mut u128 {
         let key = address / 128;
-        // The bitmaps of 4096 addresses are in the same page, so that a search reads few pages. The factor (from the
-        // golden ratio) puts the bitmaps of different ranges into different pages.
+        // Keep the bitmaps for 4096 consecutive addresses in one page, so that a search reads few pages. Multiplying by
+        // the golden ratio (Fibonacci hashing) distributes these blocks over the pages.
         let page = self.page((address / 4096).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835) >> 64);
         let at = page.iter().position(|entry| entry[0] == key).unwrap_or(page.len());
         if at == page.len() {

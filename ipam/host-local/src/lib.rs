@@ -164,7 +164,8 @@ impl Plugin for HostLocal {
         }
     }
 
-    /// Restores the missing reservations for the addresses in prevResult. Fails if another owner has one of them.
+    /// Restores the missing reservations for the addresses in prevResult. Fails if somebody else has reserved one of
+    /// them.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let store = open(request)?;

@@ -1,4 +1,7 @@
 //! Reads and changes a network's reservations under its lock, for ADD, DEL, CHECK and GC.
+//!
+//! A *reservation* is a file that is named after an address. It names its *owner*, the container interface that has the
+//! address. The *index* is a cache that saves reading all these files.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -15,7 +18,7 @@ use crate::store::{FindHolder, Store};
 /// The minimum time between two rebuilds of the index while no address is free, in nanoseconds.
 const REREAD_INTERVAL: u64 = 60_000_000_000;
 
-/// The addresses of one owner.
+/// The addresses that are reserved for one container interface.
 #[derive(Debug, Default)]
 pub(crate) struct OwnedAddresses {
     /// Reserved for the container id and the interface name.
@@ -41,9 +44,10 @@ impl<F: FileSystem> Store<F> {
     /// Rebuilds the index, and releases the reservations that predate the last boot. The first call after a boot always
     /// gets here, because an index from an earlier boot is invalid.
     ///
-    /// If the clock went back at boot, old files look new. The old index identifies them: if the directory is
-    /// unchanged, all reservations are old. Otherwise the reference plugin may have added some, so only the indexed
-    /// containers with a timestamp in the future count as old.
+    /// If the clock went back at boot, timestamps do not reveal the old files, so the previous boot's index is used,
+    /// too. If the directory has not changed since that index was written, all reservations are old. If it has changed,
+    /// the reference plugin may have added new ones. Then a file also counts as old if that index lists its container
+    /// and its timestamp is in the future.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
         let oldest = boot.oldest_file_time();
@@ -97,8 +101,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // Delete the temporary file of a killed writer. Such a file always invalidates the index, so it can
-                // only exist in this branch.
+                // Delete the temporary file that a killed process may have left. Doing so in this branch is enough:
+                // creating the file changed the directory's modification time, which invalidated the index.
                 let _missing = files.delete(&paths.unfinished);
                 store.release_earlier_boot(&directory)?
             }
@@ -106,7 +110,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(Self { store, directory, index, errors, _lock: lock })
     }
 
-    /// Returns the addresses that are reserved for an owner. Unreadable files are skipped, and reported in `errors`.
+    /// Returns the addresses that are reserved for a container interface. Unreadable files are skipped, and reported in
+    /// `errors`.
     pub(crate) fn owned_by(&mut self, owner: &Owner) -> Result<OwnedAddresses, Error> {
         loop {
             let mut owned = OwnedAddresses::default();
@@ -165,7 +170,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(true)
     }
 
-    /// Releases an owner's address. A failure is added to `errors`.
+    /// Releases an address that a container has reserved. A failure is added to `errors`.
     pub(crate) fn release(&mut self, address: Address, owner: &Owner) {
         match self.store.delete(address) {
             Ok(()) => self.index.remove(address, &owner.container),
@@ -232,8 +237,9 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         if !self.index.is_changed || self.index.is_damaged || !self.errors.is_empty() {
             return;
         }
-        // Use an odd number of nanoseconds. A file system with coarse timestamps rounds it, so the index never matches.
-        // That is intended: such a file system could give two changes the same time.
+        // The index is valid only while the directory has exactly this modification time. Make the nanoseconds odd, so
+        // that a file system with coarse timestamps rounds the time and the index is never used there. On such a file
+        // system, two changes could get the same timestamp, and a stale index would look valid.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
         // Ignore errors: the next process rebuilds the index.
         let _unwritten = files

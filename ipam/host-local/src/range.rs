@@ -49,7 +49,7 @@ impl Range {
         let start = conf.start.map(Address::from);
         let end = conf.end.map(Address::from);
         let is_inside = |address: Address| subnet.contains(&IpAddr::from(address));
-        // If the start is after the end, the reference plugin also reports the start.
+        // A start after the end gets the same message as a start outside of the subnet, as in the reference plugin.
         if let Some(start) = start
             && (!is_inside(start) || end.is_some_and(|end| start > end))
         {

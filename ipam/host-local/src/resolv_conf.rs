@@ -21,7 +21,7 @@ const MAX_SIZE: u64 = 1 << 20;
 pub(crate) fn read(path: &Path) -> Result<Dns, Error> {
     let failed = |source| Error::io("read resolvConf", path, source);
     let refused = |reason| Error::broken(path, reason);
-    // Reading a FIFO blocks, and reading /proc/kmsg takes messages away from the system's log.
+    // Refuse FIFOs and files in /proc: reading a FIFO blocks, and reading /proc/kmsg consumes kernel log messages.
     if path.metadata().map_err(failed)?.file_type().is_fifo() || is_procfs(path).map_err(failed)? {
         return Err(refused("resolvConf must be an ordinary file"));
     }

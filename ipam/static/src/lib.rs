@@ -53,7 +53,7 @@ impl Plugin for Static {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
                 return Err(Error::new(DRIFT, msg));
             };
-            // Without a configured gateway, the network plugin chooses one.
+            // Compare the gateway only if one is configured. Otherwise the network plugin may have chosen its own.
             if ip.gateway.is_some() && recorded.gateway != ip.gateway {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;

@@ -52,7 +52,8 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
 
     fn needs(&self) -> Vec<Need> {
         let Self { ingress, egress, limited } = self;
-        // If the configuration has no limits, the runtime gives them with each ADD. Then both directions may be needed.
+        // If the configuration has no limits, the runtime passes them with each ADD. STATUS cannot know these limits,
+        // so require the kernel features for both directions.
         let by_runtime = ingress.is_none() && egress.is_none();
         let by_subnet = *limited != LimitedTraffic::All;
         let mut needs = vec![if by_subnet { KernelFeature::Htb } else { KernelFeature::Tbf }];
@@ -66,7 +67,7 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {
-        // Do not look at the limits: the runtime may omit them from DEL.
+        // Always remove the rate limits, even if this request names none: the runtime may omit them from DEL.
         vec![Cleanup::Shaping]
     }
 }

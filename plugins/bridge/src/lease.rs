@@ -1,4 +1,4 @@
-//! Completes the lease of an IPAM plugin: gateways and default routes.
+//! Adds gateways and default routes to the *lease*, which is the IPAM plugin's result.
 
 use cni::{AddResult, Error, Ip, Route};
 use ipnet::IpNet;
@@ -10,7 +10,8 @@ use crate::Bridge;
 /// Index of the link in the sandbox, among the `interfaces` of the result.
 const SANDBOX_INTERFACE: usize = 2;
 
-/// Fills in the interface of the addresses, and the gateways and default routes that the configuration asks for.
+/// Completes the IPAM result: assigns its addresses to the container's interface, and adds the gateways and default
+/// routes that the configuration asks for.
 pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Error> {
     assign_interface(lease, network.ipam.as_deref(), SANDBOX_INTERFACE)?;
     for ip in &mut lease.ips {
@@ -23,7 +24,7 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
     }
 
     if network.internal {
-        // The host would drop packets that leave an internal network.
+        // Omit routes that lead out of an internal network, because the host would drop their packets.
         lease.routes.retain(|route| !leaves_network(route, &lease.ips));
     } else if network.default_route {
         add_default_routes(lease);

@@ -3,7 +3,7 @@
 use model::Resource;
 use model::interface::{Dad, sandbox_sysctl};
 
-/// Returns the sysctls of a new link of the host that has the gateway's address.
+/// Returns the initial sysctls for the host link that carries the gateway address, usually the bridge.
 ///
 /// The host ignores IPv6 router advertisements on this link, because a container could send some and redirect the
 /// host's traffic (CVE-2020-10749). Duplicate address detection is off by default: the host needs its link-local

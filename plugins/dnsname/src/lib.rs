@@ -50,7 +50,8 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
         // cannot reach the resolver at 127.0.0.11.
         let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
         let upstream = std::mem::replace(&mut result.dns.nameservers, nameservers);
-        // prevResult lists the upstream servers only until this plugin's ADD has replaced them with the resolver.
+        // The name servers in prevResult are the upstream servers only in the first ADD. Later calls get a result in
+        // which this plugin has already replaced them with 127.0.0.11 and the gateways.
         let knows_upstream = self.is_add && !upstream.contains(&RESOLVER.to_string());
         let upstream = upstream.iter().filter_map(|server| server.parse().ok());
 

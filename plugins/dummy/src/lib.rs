@@ -58,7 +58,7 @@ Keys: ipam (required), dns";
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
 
-        // The network has no other endpoint, so no address can be a duplicate.
+        // Skip IPv6 duplicate address detection: a dummy interface has no neighbours that could have the address.
         Ok(Join { endpoint: link_resources(&owner.ifname, &result, Dad::Disabled), result, ..Join::default() })
     }
 }

@@ -32,14 +32,14 @@ impl AttachedContainer {
         }
 
         let on_host = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
-        // Do not search by route for a macvlan: its traffic does not pass the host, although the host may have a route
-        // to it.
+        // If prevResult lists no host interface, as for a macvlan, do not look one up by route. The container's traffic
+        // bypasses the host, even if the host has a route to the container.
         let mut device = match on_host {
             Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,
         };
         if ingress != Ingress::Open {
-            // A bridge without an address has no route, so take its name from the result.
+            // The host has no route through a bridge without an address, so fall back to the interface in prevResult.
             device = device.or_else(|| on_host.map(|bridge| bridge.name.clone()));
             device = device.filter(|name| cni::validate_ifname(name).is_ok());
         }
@@ -51,8 +51,8 @@ impl AttachedContainer {
             return Err(Error::config(what).with_details("prevResult.interfaces has no interface on the host"));
         }
 
-        // `ptp` gives each container a device of its own, so its rules must not stay until the last container is
-        // removed.
+        // Do not share rules if the device is the container's own veth, as with `ptp`. Shared rules stay until the
+        // network's last container is removed, so they would outlive the veth.
         let is_own_device = device.as_ref() == Some(&owner.host_link());
         let shared = device.is_some() && !is_own_device && is_attached_by_cnm(result, owner);
         Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shared })

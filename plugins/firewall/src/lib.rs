@@ -43,7 +43,8 @@ Keys:
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
         if attachment.shared && self.ingress == Ingress::Isolated {
-            // Firewall rules do not see packets between two ports of a bridge, unless `bridge-nf-call-iptables` is 1.
+            // Isolate the bridge port, too. Firewall rules alone are not enough: they see packets between two ports of
+            // a bridge only if `bridge-nf-call-iptables` is 1.
             endpoint.push(Resource::IsolatedPort { link: owner.host_link() });
         }
         if !attachment.addresses.is_empty() {

@@ -87,7 +87,8 @@ impl Device {
                 .with_details("it does not exist, or another container has it; see: ip link show")
         };
         match self {
-            // Do not look the name up yet: the interface may still have the name that it had in an earlier container.
+            // Do not check here that the interface exists. After its last container, it may have returned to the host
+            // under another name, and `lifecycle` restores the original name during ADD.
             Self::Name(name) => Ok(name.clone()),
             Self::Mac(mac) => {
                 let link = host.links()?.into_iter().find(|link| link.mac == Some(*mac));

@@ -35,7 +35,7 @@ A card with a driver for DPDK stays where it is, and every device with DPDKMode:
     const KEYS: &'static [&'static str] = &["device", "hwaddr", "kernelpath", "pciBusID", "DPDKMode"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        // DEL and GC find the interface by its alias.
+        // DEL and GC need no configured device: they find the interface by the alias that ADD has set.
         let device = match request.command {
             Command::Add | Command::Check | Command::Status => Some(Device::of_request(request)?),
             Command::Del | Command::Gc | Command::Version => None,

@@ -33,8 +33,8 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     LinkSpec { parent, mtu: network.mtu, up: true, initial_sysctls, ..LinkSpec::new(name, kind) }
 }
 
-/// Adds the host's addresses on the interface `link`, which all endpoints share, and its routes to the addresses `ips`
-/// of one endpoint. `wanted` are the addresses that the configuration names.
+/// Adds to `join` what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
+/// container's addresses `ips`. `wanted` are the host addresses from the key `hostAddress`.
 pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpAddr], ips: &[Ip]) -> Result<(), Error> {
     for family in Family::BOTH {
         let leased: Vec<&Ip> = ips.iter().filter(|ip| Family::of(ip.address.addr()) == family).collect();

@@ -98,7 +98,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
         let mut result = AddResult { interfaces: vec![in_sandbox], dns: self.dns.clone(), ..lease };
         let mut join = Join::default();
         if self.uplink == Uplink::Internal {
-            // An internal network has no router, so router advertisements can only come from another container.
+            // Ignore router advertisements: an internal network has no router, so only another container could send
+            // them.
             join.endpoint.push(sandbox_sysctl(&format!("net/ipv6/conf/{link}/accept_ra"), "0"));
         }
         if let Some(ipam) = &self.ipam {

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// that when it casts vectors of bytes to the headers of control messages.
 const ALIGNMENT: usize = 16;
 
-/// An allocator with a block of `SIZE` bytes. In a `static`, the kernel provides a page of the block only when it is
-/// used.
+/// A bump allocator with a block of `SIZE` bytes. In a `static`, unused parts of the block cost no memory, because the
+/// kernel maps each page on first use.
 #[derive(Debug)]
 pub struct Arena<const SIZE: usize> {
     /// Offset of the first free byte.
@@ -57,7 +57,7 @@ impl<const SIZE: usize> Arena<SIZE> {
         }
     }
 
-    /// Returns the offset after a piece of the block.
+    /// Returns the offset in the block at which the allocation at `pointer` ends.
     fn end(&self, pointer: *mut u8, size: usize) -> usize {
         pointer.addr() - self.base().addr() + size.next_multiple_of(ALIGNMENT)
     }
@@ -102,7 +102,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             // SAFETY: the pointer came from the system's allocator, with this layout.
             return unsafe { System.dealloc(pointer, layout) };
         }
-        // Only the last piece can be used again. Others stay reserved until the process ends.
+        // Only the most recent allocation can be reclaimed. Earlier allocations stay reserved until the process exits.
         let start = self.end(pointer, 0);
         let end = self.end(pointer, layout.size());
         let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);

@@ -12,7 +12,8 @@ use crate::mappings::{self, Mapping, Unusable, is_nerdctl};
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
 const MARK_BIT: u8 = 13;
 
-/// The maximum number of ingress ports of a container. Every port costs nftables elements on every host of the overlay.
+/// The maximum number of ports that a container can publish in the routing mesh (`ingress`). Every port costs nftables
+/// elements on every host of the overlay.
 const MAX_INGRESS_PORTS: usize = 20_000;
 
 /// The range from which nerdctl picks host ports automatically. Before 2.1.6, nerdctl detects used ports only in
@@ -33,7 +34,7 @@ pub struct Portmap {
     pub(crate) mappings: Vec<Mapping>,
     /// Whether the ports are published on all hosts of the overlay (routing mesh).
     pub(crate) ingress: bool,
-    /// See [`model::Publication::may_wait`].
+    /// Whether ADD accepts a host port that another container already uses ([`model::Publication::may_wait`]).
     pub(crate) may_wait: bool,
     pub(crate) unusable: Unusable,
 }
@@ -42,7 +43,8 @@ impl Portmap {
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         if is_deleting(request.command) {
-            // The rules are found by the container's id. An invalid configuration must not prevent the cleanup.
+            // DEL and GC find the rules by the container id, so skip parsing: an invalid key must not prevent the
+            // cleanup.
             return Ok(Self::for_removal(&conf));
         }
 
@@ -59,8 +61,8 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // Refuse a used port for nerdctl: with the reference plugin, nerdctl finds the port in iptables and refuses
-            // it itself.
+            // For nerdctl, refuse a host port that is already in use. nerdctl normally refuses such a port itself, but
+            // it searches the iptables rules for used ports, and so can miss ports that cnm publishes with nftables.
             may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
             unusable: Unusable::of(request)?,
         };

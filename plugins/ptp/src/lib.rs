@@ -14,7 +14,7 @@ use model::{
     Network, Owner, Peer, Resource, Route, SharedResource, Sysctl, network_group,
 };
 
-/// The host's ends of all veth pairs, in the form of a wildcard for firewall rules: see [`Owner::host_link`].
+/// The wildcard with which firewall rules match all host-side veths. [`Owner::host_link`] generates their names.
 const HOST_LINKS: &str = "veth*";
 /// `RT_SCOPE_LINK`: the destination is on-link.
 const SCOPE_LINK: u8 = 253;

@@ -62,7 +62,7 @@ struct ParsedSysctl {
     value: String,
 }
 
-/// Returns the sysctls of all sources. Later ones override earlier ones.
+/// Collects the `sysctl` entries from `sources`: the configuration and `args.cni`. Later entries override earlier ones.
 fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Error> {
     let mut all = Vec::new();
     for (source, node) in sources.iter().enumerate() {

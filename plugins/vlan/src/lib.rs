@@ -1,5 +1,6 @@
-//! The network driver `vlan`: the endpoint is an IEEE 802.1Q VLAN interface of a master, and has the master's MAC
-//! address. The kernel allows one interface for each VLAN of a master, so a network has one endpoint on each host.
+//! The network driver `vlan`: the container gets an IEEE 802.1Q VLAN interface on a parent interface (the key
+//! `master`), with the parent's MAC address. The kernel allows only one interface per parent and VLAN id, so a network
+//! can have only one container on each host.
 
 #![forbid(unsafe_code)]
 

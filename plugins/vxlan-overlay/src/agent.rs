@@ -1,5 +1,9 @@
 //! Asks `overlay-agent` whether the other hosts define the network in the same way, and which host subnets this host
 //! has.
+//!
+//! A *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses. The agent
+//! *claims* it by announcing to the other hosts that this host has reserved it. Without an agent, the host subnet is
+//! derived from the *tunnel address*, at which this host receives VXLAN packets.
 
 use std::io;
 use std::net::IpAddr;
@@ -30,12 +34,12 @@ pub(crate) struct Check<'a> {
     pub(crate) subnets: Option<&'a Subnets>,
 }
 
-/// What `overlay-agent` responds.
+/// The response of `overlay-agent` to the request to check a network.
 pub(crate) struct Response {
-    /// See [`upgrade::has_previous_layout`].
+    /// Whether the agent is from an earlier release that uses other nftables sets ([`upgrade::has_previous_layout`]).
     pub(crate) has_previous_layout: bool,
-    /// The host subnets that the agent has claimed. `None` if no subnet is divided, or if the tunnel address selects
-    /// the host subnets because the agent has never run.
+    /// The address ranges (host subnets) that the agent has reserved for this host's containers. `None` if no subnet is
+    /// divided between the hosts, or if the agent has never run; the ranges are then derived from the tunnel address.
     ///
     /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets either.
     pub(crate) host_subnets: Option<HostSubnets>,
@@ -109,7 +113,7 @@ impl Check<'_> {
     }
 
     /// Reads the host subnets from the agent's state file, for use while the agent does not run. Returns `None` if the
-    /// tunnel address selects the host subnets instead.
+    /// host subnets are to be derived from this host's tunnel address instead.
     ///
     /// # Errors
     /// If this host has no host subnet yet, or another host may have it now.
@@ -117,8 +121,8 @@ impl Check<'_> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // No host subnet is needed, because the configuration has fixed ranges. Still use the file: the gateway
-            // must keep the MAC address that the other hosts know.
+            // The configuration has fixed address ranges, so no host subnet is needed. Still read the agent's state
+            // file: it has the gateway's MAC address, which must not change because the other hosts know it.
             return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
         }
 
@@ -140,8 +144,8 @@ impl Check<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // Without the file `id`, no agent has ever claimed host subnets on this host, so the tunnel address selects
-        // them.
+        // If the agent's state file `id` is missing, no agent has ever reserved an address range for this host. Return
+        // `None`, so that the range is derived from the host's tunnel address.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -182,7 +186,8 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
     })
 }
 
-/// Parses the agent's state file for a network. `None` if it has no host subnets, or their claim has expired.
+/// Parses the agent's state file for a network. `None` if it has no host subnets, or this host's reservation of them
+/// has expired.
 fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);

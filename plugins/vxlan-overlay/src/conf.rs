@@ -1,4 +1,8 @@
 //! Parses the configuration of `vxlan-overlay`.
+//!
+//! The *underlay* is the network between the hosts, and a host's *tunnel address* is where it receives VXLAN packets. A
+//! *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses.
+//! `overlay-agent` *claims* host subnets: it reserves them for this host, and announces that to the other hosts.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -40,7 +44,8 @@ pub struct Overlay {
     pub(crate) last_resorts: Vec<Route>,
     /// The container's name, if the runtime has passed one.
     pub(crate) container_name: Option<String>,
-    /// The subnets, and the value of `ipam` for host-local. `None` if the IPAM plugin gets the configuration as it is.
+    /// The overlay's subnets, and the `ipam` object rewritten to this host's ranges. `None` if the IPAM plugin gets the
+    /// configuration unchanged.
     pub(crate) subnets: Option<Subnets>,
     /// The MAC address that `overlay-agent` has chosen for this host's gateway.
     claimed_gateway_mac: Option<Mac>,
@@ -56,7 +61,8 @@ pub struct Overlay {
 
 /// Checks that the rest of the configuration allows `ingress`.
 fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Option<&Subnets>) -> Result<(), Error> {
-    // `subnets` is `None` with an IPAM plugin other than host-local, which may divide the subnet itself.
+    // The routing mesh needs a separate address range for each host. With an IPAM plugin other than host-local,
+    // `subnets` is `None`; assume that this plugin divides the subnet itself.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
@@ -116,7 +122,8 @@ impl Overlay {
             check_ingress(&conf, &tunnel.peers, &bridge, subnets.as_ref())?;
         }
 
-        // Host subnets that the agent has claimed replace the host subnets that the tunnel address selects.
+        // So far, this host's address ranges are derived from its tunnel address. If `overlay-agent` has reserved
+        // ranges for this host, use the agent's ranges instead.
         let response = tunnel.ask_agent(request, context, subnets.as_ref())?;
         let claimed = response.as_ref().and_then(|response| response.host_subnets.as_ref());
         if claimed.is_some() {
@@ -174,8 +181,10 @@ impl Overlay {
         format!("vx{}", self.vxlan.vni)
     }
 
-    /// Returns whether each host has a gateway address of its own. Otherwise all hosts have the same, and a container
-    /// keeps its gateway when it moves, but hosts do not reach the containers of other hosts.
+    /// Returns whether each host has its own gateway address.
+    ///
+    /// Otherwise all hosts share one address (anycast gateway). A container then keeps its gateway when it moves, but a
+    /// host cannot reach remote containers, because they would reply to their own host.
     pub(crate) fn has_own_gateway(&self) -> bool {
         self.peers.control_plane().is_some() || self.subnets.is_some()
     }
@@ -259,7 +268,8 @@ impl Tunnel {
     /// Returns the interfaces from which the firewall accepts VXLAN packets ([`Overlay::sender_devices`]).
     fn sender_devices(&self, conf: &Node<'_>, response: Option<&Response>) -> Result<Vec<String>, Error> {
         let interfaces = &self.underlay.interfaces;
-        // COMPAT(0.1.0-beta): that agent writes the allowed senders to sets that the current rules do not read.
+        // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
+        // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
         let has_old_agent = response.is_some_and(|response| response.has_previous_layout);
         match self.peers.control_plane() {
             // With encryption, matching the WireGuard device is faster than looking up the route to the sender.

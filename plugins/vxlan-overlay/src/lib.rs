@@ -109,8 +109,8 @@ the VXLAN device are deleted with the last container.";
         let vxlan = LinkSpec {
             mtu: self.bridge.mtu(),
             master: Some(self.bridge.device().to_owned()),
-            // The device only forwards frames of containers. It must not send its own neighbour discovery into the
-            // network.
+            // Disable IPv6 on the VXLAN device. It only forwards the containers' frames, and must not send its own
+            // neighbour discovery packets into the overlay.
             initial_sysctls: vec![(format!("net/ipv6/conf/{name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&name, LinkKind::Vxlan(self.vxlan))
         };
@@ -133,10 +133,11 @@ the VXLAN device are deleted with the last container.";
         }
 
         network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
-        // The VXLAN device is brought up last. If it is up, another process has finished configuring it.
+        // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
+        // configured.
         network.resources.push(SharedResource::Up { link: name });
-        // With ingress or pods, the network stays without local containers: the host still forwards connections to
-        // containers on other hosts.
+        // With the routing mesh (`ingress`) or Kubernetes pods, keep the network's links after the last local container
+        // is gone: the host still forwards connections to containers on other hosts.
         Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress || self.pod_network, ..network }
     }
 

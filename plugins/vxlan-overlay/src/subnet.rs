@@ -1,7 +1,8 @@
-//! Divides the subnets of an overlay between its hosts, so that all hosts can have the same configuration.
+//! Divides an overlay's subnets between its hosts, so that all hosts can have the same configuration.
 //!
-//! `overlay-agent` knows which host subnets a host has. Without it, the last bits of the host's tunnel address select
-//! one ([`model::preferred_host_subnet`]).
+//! Each host assigns container addresses only from its own ranges, its *host subnets*. Normally `overlay-agent`
+//! *claims* them: it reserves them for this host, and announces that to the other hosts. Without the agent, a host
+//! subnet is derived from the last bits of the host's VXLAN tunnel address ([`model::preferred_host_subnet`]).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,14 +15,14 @@ use model::{Mac, default_host_prefix, preferred_host_subnet};
 /// The keys of `ipam` that describe a range.
 const RANGE_KEYS: [&str; 5] = ["subnet", "rangeStart", "rangeEnd", "gateway", "hostPrefix"];
 
-/// The host subnets that `overlay-agent` has claimed for this host.
+/// The address ranges (host subnets) that `overlay-agent` has reserved for this host's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HostSubnets {
     pub(crate) subnets: Vec<IpNet>,
     /// The address of this host in each subnet of the network.
     pub(crate) gateways: Vec<IpAddr>,
     pub(crate) gateway_mac: Option<Mac>,
-    /// The addresses in the host subnets that containers on other hosts have.
+    /// Addresses in this host's ranges that must not be assigned, because containers on other hosts use them.
     pub(crate) used: Vec<IpAddr>,
 }
 
@@ -30,8 +31,8 @@ pub(crate) struct HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The addresses that this host assigns: its host subnets, or the configured ranges. Without a control plane, a
-    /// subnet that is not divided has none.
+    /// The ranges from which this host assigns addresses: its host subnets, or the configured ranges. In a network
+    /// without a control plane, a subnet that is not divided between the hosts has no entry here.
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -46,13 +47,14 @@ pub(crate) struct Division<'a> {
     pub(crate) local: IpAddr,
     /// Tunnel addresses of the other hosts, as far as the configuration has them.
     pub(crate) peers: &'a [IpAddr],
-    /// Whether to divide subnets without `hostPrefix`, too.
+    /// Whether a subnet is divided between the hosts even if its range does not set the key `hostPrefix`.
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
     /// Whether a range may be the `podCIDR` of a node.
     pub(crate) pod_network: bool,
-    /// The host subnets that `overlay-agent` has claimed. With `None`, the tunnel address selects the host subnets.
+    /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
+    /// address.
     pub(crate) claimed: Option<&'a HostSubnets>,
 }
 
@@ -103,8 +105,8 @@ impl Division<'_> {
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
             let host_gateway = if self.by_default && self.is_gateway { start } else { None };
             if self.by_default {
-                // Record the range, so that the agent can detect another host with the same range, as after `cnm
-                // network create --ip-range` on both.
+                // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.
+                // That happens if both hosts ran `cnm network create` with the same `--ip-range`.
                 let first = start.unwrap_or(subnet.network());
                 let last = end.unwrap_or(subnet.broadcast());
                 if self.pod_network
@@ -139,8 +141,8 @@ impl Division<'_> {
         Ok(ranges)
     }
 
-    /// Returns this host's gateway address in `subnet`: the address that the agent has claimed, or else the first
-    /// address of `host_subnet`. Returns `None` if the host is not a gateway.
+    /// Returns this host's gateway address in `subnet`: the address that `overlay-agent` has reserved for this host, or
+    /// else the first address of `host_subnet`. Returns `None` if the host is not a gateway.
     fn host_gateway(&self, subnet: IpNet, host_subnet: IpNet) -> Option<IpAddr> {
         if !self.is_gateway {
             return None;
@@ -149,7 +151,7 @@ impl Division<'_> {
         claimed.iter().copied().find(|address| subnet.contains(address)).or_else(|| first_address(host_subnet))
     }
 
-    /// Returns the host subnet that the tunnel address selects.
+    /// Derives this host's range of `subnet` (its host subnet) from the last bits of its tunnel address.
     ///
     /// # Errors
     /// If another host would get the same host subnet.
@@ -186,7 +188,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
 const OVERLAP_ADVICE: &str = "the part's number is the last bits of the tunnel address; use a larger subnet or hostPrefix, or \
                               set rangeStart and rangeEnd on one of the hosts";
 
-/// Returns the subnets that together have exactly the addresses of a range. Empty if the range is not valid.
+/// Returns the CIDR blocks that exactly cover the addresses from `first` to `last`. Empty if the range is not valid.
 fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     match (first, last) {
         (IpAddr::V4(first), IpAddr::V4(last)) => Ipv4Subnets::new(first, last, 0).map(IpNet::V4).collect(),
@@ -240,7 +242,7 @@ fn last_address(host_subnet: IpNet) -> IpAddr {
     }
 }
 
-/// Returns a range in the configuration of host-local.
+/// Builds the JSON object for one range in host-local's configuration.
 fn range_conf(subnet: IpNet, start: Option<IpAddr>, end: Option<IpAddr>, gateway: Option<IpAddr>) -> Json {
     let mut members = vec![("subnet".to_owned(), Json::String(subnet.to_string()))];
     for (key, address) in [("rangeStart", start), ("rangeEnd", end), ("gateway", gateway)] {

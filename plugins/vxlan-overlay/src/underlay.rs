@@ -30,7 +30,8 @@ pub(crate) struct Underlay {
     pub(crate) device: u32,
     /// The MTU between the hosts, in bytes. `None` if it is unknown.
     pub(crate) mtu: Option<u32>,
-    /// The subnets that only a VPN leads to. If its interface is down, the default route must not send packets to them.
+    /// The subnets that are reachable only through a VPN. While the VPN is down, packets to them must not leak through
+    /// the default route.
     pub(crate) vpn_subnets: BTreeSet<IpNet>,
 }
 
@@ -69,7 +70,8 @@ impl UnderlayConf {
         Ok(Self { device: device.map(str::to_owned), local, encrypted: false })
     }
 
-    /// Checks that no other key says by which interface, or to which hosts, the packets are sent.
+    /// Returns the underlay for `encrypted: true`, which is `overlay-agent`'s WireGuard device. Fails if another key
+    /// also selects the underlay or the peers.
     fn parse_encrypted(conf: &Node<'_>) -> Result<Self, Error> {
         let mut conflict =
             ["underlay", "local", "peers", "group", "fdb", "neighbours"].into_iter().find(|key| is_set(conf, key));
@@ -134,7 +136,7 @@ impl UnderlayConf {
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
 
-        // If no peer has a route, use the MTU of the interfaces to other hosts.
+        // Find the interfaces that lead to the other hosts. If no route to a peer gives an MTU, their MTU is used.
         let interfaces = match bound.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
             None if path_mtu.is_none() => uplinks(host)?,
@@ -238,7 +240,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         return Err(Error::config(msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
-    // Some hosts have no list of their kernel modules, so the kernel may still lack WireGuard.
+    // Mention the kernel feature although the check above has passed: that check also passes on hosts whose kernel
+    // modules cannot be listed.
     let msg = format!(
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard

@@ -10,8 +10,9 @@ pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Returns whether the network's bridge has an address in each host subnet that the tunnel address selects. 0.1.0-beta
-/// uses these host subnets without claiming them, and the other hosts treat them as taken.
+/// Returns whether this host already uses the address ranges (host subnets) that are derived from its tunnel address,
+/// judging by the bridge's addresses. 0.1.0-beta uses these ranges without reserving them through `overlay-agent`, and
+/// the other hosts treat them as taken.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));
