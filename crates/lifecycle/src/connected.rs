@@ -30,7 +30,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     })?;
     if searched == SearchResult::Unknown {
         return Err(Error::new(Code::TryAgain, "the links of a network namespace cannot be listed")
-            .with_details("so it is unknown whether its container is connected; try again"));
+            .with_details("cnm cannot tell whether the container in that namespace is connected; try again"));
     }
 
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing.contains(&netns)));

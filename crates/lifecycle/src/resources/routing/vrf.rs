@@ -107,11 +107,11 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
     let link = link.ok_or_else(|| Error::internal(format!("{name} was deleted; try again")))?;
     let LinkKind::Vrf { table } = link.kind else {
         return Err(Error::config(format!("vrfname: {name} is not a VRF"))
-            .with_details("the sandbox has an interface of this name: choose another one"));
+            .with_details("the sandbox already has an interface of this name: choose another vrfname"));
     };
     if port.table.is_some_and(|wanted| wanted != table) {
         return Err(Error::config(format!("VRF {name} already exist with different routing table {table}"))
-            .with_details("networks that share a VRF need the same table, or none"));
+            .with_details("networks that share a VRF need the same value for the key table, or must omit it"));
     }
 
     if !link.up {
