@@ -7,7 +7,7 @@ use model::{Link, LinkKind};
 use netfilter::tracer::{HookPoint, Layer, Position};
 
 use super::firewall::ICC_ADVICE;
-use super::routing;
+use super::{find_link_fault, routing};
 use crate::namespace::{Namespace, find_neighbour};
 use crate::path::Hop;
 use crate::report::{Cause, CauseKind};
@@ -67,25 +67,6 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     Ok(Cause::new(CauseKind::Unknown, text))
 }
 
-/// Returns why a link cannot carry a packet of this length.
-pub(super) fn find_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Cause> {
-    const IF_OPER_DOWN: u8 = 2;
-    const IF_OPER_LOWERLAYERDOWN: u8 = 3;
-    let place = format!("{} {}", link.name, namespace.place());
-    if !link.up {
-        let advice = format!("run {}: ip link set {} up", namespace.place(), link.name);
-        return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
-    }
-    if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {
-        return Some(Cause::new(CauseKind::Link, format!("the link {place} has no carrier")));
-    }
-    if length > link.mtu {
-        let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
-        return Some(Cause::new(CauseKind::Mtu, text));
-    }
-    None
-}
-
 /// Examines the sender's and the receiver's interface, and the veths, bridge and tunnel between them.
 fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u32) -> Option<Cause> {
     let mut interfaces = Vec::from_iter(ends.into_iter().flatten());
@@ -110,7 +91,7 @@ fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u
 
     // A link that is down comes first, because it takes the carrier from its peer and its bridge.
     interfaces.sort_by_key(|(_, link)| link.up);
-    if let Some(cause) = interfaces.iter().find_map(|(namespace, link)| find_fault(namespace, link, length)) {
+    if let Some(cause) = interfaces.iter().find_map(|(namespace, link)| find_link_fault(namespace, link, length)) {
         return Some(cause);
     }
     if ports.len() == 2 && ports.iter().all(|port| port.isolated) {

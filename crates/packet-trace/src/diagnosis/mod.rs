@@ -137,7 +137,7 @@ impl<'a> Diagnosis<'a> {
         if let Some(link) = self.arrival {
             let text =
                 format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
-            return Ok(link::find_fault(self.origin, link, 0).unwrap_or(Cause::new(CauseKind::Unknown, text)));
+            return Ok(find_link_fault(self.origin, link, 0).unwrap_or(Cause::new(CauseKind::Unknown, text)));
         }
 
         let packet =
@@ -153,7 +153,7 @@ impl<'a> Diagnosis<'a> {
         };
         if error.raw_os_error() == Some(EMSGSIZE)
             && let Some(link) = self.origin.links.get(&route.links[0])
-            && let Some(cause) = link::find_fault(self.origin, link, self.probe.size.into())
+            && let Some(cause) = find_link_fault(self.origin, link, self.probe.size.into())
         {
             return Ok(cause);
         }
@@ -193,4 +193,23 @@ impl<'a> Diagnosis<'a> {
         };
         Some(Cause::new(CauseKind::Refused, format!("{sender} answers with the ICMP error \"{meaning}\"")))
     }
+}
+
+/// Returns why a link cannot carry a packet of this length.
+fn find_link_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Cause> {
+    const IF_OPER_DOWN: u8 = 2;
+    const IF_OPER_LOWERLAYERDOWN: u8 = 3;
+    let place = format!("{} {}", link.name, namespace.place());
+    if !link.up {
+        let advice = format!("run {}: ip link set {} up", namespace.place(), link.name);
+        return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
+    }
+    if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {
+        return Some(Cause::new(CauseKind::Link, format!("the link {place} has no carrier")));
+    }
+    if length > link.mtu {
+        let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
+        return Some(Cause::new(CauseKind::Mtu, text));
+    }
+    None
 }

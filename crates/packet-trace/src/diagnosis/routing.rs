@@ -6,8 +6,8 @@ use cni::Error;
 use linux::routing_table::Packet;
 use netfilter::tracer::{HookPoint, Layer, Position};
 
+use super::find_link_fault;
 use super::firewall::INTERNAL_ADVICE;
-use super::link;
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind};
@@ -76,7 +76,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     }
 
     let output = namespace.links.get(&route.links[0]);
-    let fault = output.and_then(|output| link::find_fault(namespace, output, hop.checkpoint.headers.length));
+    let fault = output.and_then(|output| find_link_fault(namespace, output, hop.checkpoint.headers.length));
     let text = format!(
         "{} has a route to {}, but does not route the packet; its TTL, IPsec policies and `ip rule` for ports are not \
          examined",
@@ -93,7 +93,7 @@ pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin:
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));
-    if let Some(cause) = link.filter(|link| !link.up).and_then(|link| link::find_fault(namespace, link, 0)) {
+    if let Some(cause) = link.filter(|link| !link.up).and_then(|link| find_link_fault(namespace, link, 0)) {
         return Ok(cause);
     }
 
