@@ -63,9 +63,8 @@ pub fn remove_unused(
 pub fn check_removable(network: &NetworkConfig) -> Result<(), Error> {
     let name = &network.name;
     if network.is_built_in() {
-        return Err(Error::config(format!(
-            "network {name} cannot be removed: it exists on every host\n  it is a built-in network"
-        )));
+        return Err(Error::config(format!("network {name} cannot be removed: it exists on every host"))
+            .with_details("it is a built-in network"));
     }
     let (engine, command) = match network.metadata.origin {
         Origin::Podman => ("podman", "podman"),

@@ -189,7 +189,11 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     // If ufw limits the same port number to certain clients for another container, advise a rule with a destination
     // address. A rule `to any` would open that other container to all clients, too.
     let is_on_a_list = |port: &mut Redirection| {
-        rules.iter().any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
+        port.protocol != model::Protocol::Sctp
+            && port.target.1 != 0
+            && rules
+                .iter()
+                .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
     for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
         let range = ingress_addresses(Family::of(address));
