@@ -81,8 +81,9 @@ fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
         // The advice starts with a disconnect, because podman still lists the network after a failed
         // `podman network connect`.
         Some(Attachment { network, .. }) => format!(
-            "podman does not know the interfaces of `cnm connect`; rename the interface, then try again: podman network \
-             disconnect {} {container} && cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
+            "`cnm connect` has created it, so podman does not know that the name is taken; free the name with these \
+             commands, then try again: podman network disconnect {} {container} && \
+             cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
             request.network.name
         ),
         None => "rename or delete it, or restart the container".to_owned(),

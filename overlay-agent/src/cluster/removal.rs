@@ -16,7 +16,7 @@ use crate::clock::unix_time;
 use crate::problem::{Problem, host_problem};
 
 impl Cluster {
-    /// Removes the host with a name or an address. Returns its name and its host subnets.
+    /// Removes the host whose name or address is `wanted`. Returns its name and the subnets that it had reserved.
     ///
     /// # Errors
     /// If there is no such host, or its agent runs.

@@ -122,7 +122,8 @@ impl Port {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
 
-    /// Subscribes to the numbers of the port tests that other hosts request.
+    /// Subscribes to other hosts' requests to test whether their packets reach this host's UDP ports. Each received
+    /// value is the id of one test.
     pub(crate) fn port_tests(&self) -> broadcast::Receiver<u64> {
         self.port_tests.subscribe()
     }

@@ -133,8 +133,8 @@ pub enum Isolation {
 
 /// Something that ADD needs from the host. STATUS checks it.
 ///
-/// An unmet need is reported with code 50 if ADD would fail, and with code 51 if containers would only have limited
-/// connectivity. Only `cnm status` asks for code 51.
+/// If a need is unmet and ADD would fail, STATUS returns code 50. If containers would only have limited connectivity,
+/// STATUS returns code 51 to `cnm status`, and success to a runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// This firewall backend can be used.

@@ -130,8 +130,8 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // The loopback rule's comment also records that this network gives the container no default route. So add the
-        // rule in that case even if no port has needed it.
+        // ADD for the container's other networks must know if this network gives it no default route. That is stored in
+        // the loopback rule's iptables comment (`NO_DEFAULT_ROUTE`), so add the rule if the loop has not added it.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }

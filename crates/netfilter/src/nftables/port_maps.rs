@@ -2,6 +2,8 @@
 //!
 //! The cost per packet does not depend on the number of ports. The maps hold data instead of verdicts, because the
 //! kernel validates all elements of a verdict map whenever an element is added.
+//!
+//! Fields of the type `Mark` hold plain 32-bit numbers here, not packet marks.
 
 use model::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,8 +21,10 @@ pub(super) const TO_HOST: u8 = 126;
 /// The sets and maps for the published ports of one address family.
 #[derive(Debug)]
 pub(crate) struct PortMaps {
-    /// Maps protocol, host port and an index to the attachment that publishes the port. No rule uses this map; the
-    /// elements of the other sets are derived from it.
+    /// Records which attachments publish a host port. No rule uses this map; the other sets are derived from it.
+    ///
+    /// - Key: protocol, host port, and an index that numbers the attachments with this port from 0.
+    /// - Value: host address, container address, container port, the host's interface to the container, and flags.
     pub(crate) published: Set,
     /// Maps protocol and host port to address and port of the endpoint.
     pub(crate) ports: Set,
@@ -62,8 +66,10 @@ static V6: PortMaps = PortMaps {
     masqueraded: set("masqueraded6", &[Ifname, Ipv6, Protocol, Port]),
 };
 
-/// Maps an attachment's hash (`OwnerTag`) and an index to a range of host ports that the attachment publishes. With
-/// this map, DEL finds its ports without listing all ports of the host.
+/// Records each attachment's ranges of host ports, so that DEL finds them without listing all ports of the host.
+///
+/// - Key: the attachment's hash (`OwnerTag`) in four fields, and an index that numbers its ranges from 0.
+/// - Value: the IP version and the range's length in one field, the protocol, and the first port.
 pub(crate) static PUBLISHERS: Set = data_map("publishers", &[Mark, Mark, Mark, Mark, Mark], &[Mark, Protocol, Port]);
 
 pub(crate) const fn maps(family: Family) -> &'static PortMaps {

@@ -39,6 +39,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
+    // Record which paths were tested. `host.ports` holds the results of the test packets to a host's UDP ports, and is
+    // empty if the host was not tested.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.note("the paths to other hosts", Ok(()));
     }
@@ -50,6 +52,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     }
 }
 
+/// Describes a host whose agent sends no heartbeats. The host is `down` if it does not answer pings either.
 fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
         let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };

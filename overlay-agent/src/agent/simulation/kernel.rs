@@ -1,4 +1,4 @@
-//! The kernel of a simulated host: its overlays, their entries, and the notifications of changes.
+//! The kernel of a simulated host: its overlays, their FDB and neighbour entries, and its netlink notifications.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
@@ -33,7 +33,7 @@ pub(in crate::agent) struct Kernel(Arc<Mutex<KernelState>>);
 pub(in crate::agent) struct KernelState {
     host: usize,
     pub(super) is_on: bool,
-    /// A second address of the host for its tunnels. Set it before the first network.
+    /// A second address of the host, which its tunnels use. Set it before connecting the first container.
     pub(in crate::agent) second_address: Option<IpAddr>,
     /// Whether a firewall drops the packets to the VXLAN port.
     pub(in crate::agent) drops_vxlan: bool,
@@ -58,7 +58,7 @@ struct Overlay {
     senders: HashSet<IpAddr>,
 }
 
-/// What a host has about the other hosts of a network.
+/// The state that a host stores about the other hosts of a network and their containers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::agent) struct RemoteTables {
     /// The forwarding and neighbour entries.
@@ -78,7 +78,7 @@ pub(in crate::agent) fn subnet(vni: Vni) -> IpNet {
     IpNet::new(gateway(vni, 0), 16).unwrap().trunc()
 }
 
-/// The address of a container in the host subnet that the address of its host selects.
+/// Returns the address of a host's container: 10.VNI.(`host` + 1).(`number` + 2).
 pub(in crate::agent) fn container_address(vni: Vni, host: usize, number: u8) -> IpAddr {
     IpAddr::from([10, u8::try_from(vni).unwrap(), u8::try_from(host + 1).unwrap(), number + 2])
 }
@@ -152,7 +152,7 @@ impl Kernel {
         state.overlays.get_mut(&vni).unwrap().ports.insert(ip, port);
     }
 
-    /// Disconnects a container as DEL does. The last one takes the links of the network with it.
+    /// Disconnects a container as DEL does. If it was the network's last container, also deletes the network's links.
     pub(in crate::agent) fn disconnect(&self, vni: Vni, ip: IpAddr) {
         let mut state = self.state();
         let overlay = state.overlays.get_mut(&vni).unwrap();
@@ -176,7 +176,7 @@ impl Kernel {
         }
     }
 
-    /// Creates the firewall rules again without hosts, as `cnm repair` does after another program has deleted them.
+    /// Empties the firewall's lists of allowed VXLAN senders, as happens when `cnm repair` recreates deleted rules.
     pub(in crate::agent) fn reset_firewall(&self) {
         let mut state = self.state();
         state.overlays.values_mut().for_each(|overlay| overlay.senders.clear());
@@ -190,7 +190,7 @@ impl Kernel {
         RemoteTables { entries: entries.collect(), senders: overlay.senders.clone(), names: HashSet::new() }
     }
 
-    /// Adds what the other hosts of a network need about this one.
+    /// Adds to `tables` what the network's other hosts must store to reach this host and its containers.
     pub(super) fn add_own_endpoints(&self, vni: Vni, tables: &mut RemoteTables) {
         let state = self.state();
         let (Some(overlay), vtep) = (state.overlays.get(&vni), state.vtep()) else { return };
@@ -248,7 +248,8 @@ impl KernelState {
         Link { index: self.last_index, kind, alias, mtu: 1450, up: true, ..Link::default() }
     }
 
-    /// Changes an entry of a network. `None`: its link does not exist.
+    /// Changes an FDB or neighbour entry of the network `vni`. Does nothing if `vni` is `None`, which means that the
+    /// entry's link does not exist.
     fn apply(&mut self, change: Change, vni: Option<Vni>) {
         let Some(overlay) = vni.and_then(|vni| self.overlays.get_mut(&vni)) else { return };
         let (kind, listed) = match change {
@@ -265,14 +266,14 @@ impl KernelState {
                 (RTM_DELNEIGH, listed)
             }
         };
-        // The filter of the agent's socket drops the other notifications.
+        // Notify only about local entries: the real agent's socket filter drops notifications about remote entries.
         if !listed.is_external() {
             self.notify(entry_message(kind, listed.link, listed.entry, Origin::Local));
         }
     }
 
     fn notify(&self, datagram: Vec<u8>) {
-        // Ignore errors: the agent does not run.
+        // Ignore the error: it only means that the agent is not running.
         let _ = self.notifications.as_ref().map(|agent| agent.send(datagram));
     }
 }

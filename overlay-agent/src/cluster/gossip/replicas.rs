@@ -143,9 +143,11 @@ impl Replicas {
         self.clock.now
     }
 
-    /// Whether an agent is really running at `address`: its heartbeats have kept arriving for too long to be late,
-    /// relayed heartbeats from an exited process. This tells a running clone with this host's id apart from this host's
-    /// own previous address.
+    /// Whether an agent is really running at `address`. Other hosts relay an exited agent's heartbeats for up to
+    /// [`RELAYED_FOR`], so heartbeats must have been arriving for at least that long.
+    ///
+    /// This matters if the heartbeats have this host's id: they come either from a running clone of this host, or from
+    /// this host before its address changed.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
         let Some(contact) = self.contacts.get(&address) else { return false };
         self.is_alive(address)

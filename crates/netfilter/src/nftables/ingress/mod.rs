@@ -3,12 +3,13 @@
 //! A host forwards a connection to a container on another host by DNAT to an ingress address. That is an alias for the
 //! container (from 240.0.0.0/4 for IPv4), which only the forwarding host uses.
 //!
-//! - This module: which packets the host forwards to and from ingress addresses ([`Intent::Ingress`](model::Intent)).
-//!   ADD creates it.
-//! - `hosts`: to which host the responses of containers go. ADD creates the rules, and `overlay-agent` writes the
-//!   hosts.
-//! - `targets`, `chains`, `ports`: which containers have a port, their rules, and how these are written.
-//!   `overlay-agent` creates them, [`LOCAL_PORTS_BASE`] and [`RETRY_BASE`].
+//! - This module defines the rules that filter packets to ingress addresses ([`Intent::Ingress`](model::Intent)). ADD
+//!   creates these rules.
+//! - `hosts` sends a container's responses back to the forwarding host. ADD creates the rules, and `overlay-agent`
+//!   fills in the list of hosts.
+//! - `targets` lists the containers behind each port, and `chains` builds the rules that load-balance between them.
+//! - `ports` writes the load-balancing rules to the kernel for `overlay-agent`. It also creates the fixed chains of
+//!   [`LOCAL_PORTS_BASE`] and [`RETRY_BASE`].
 
 mod chains;
 pub(crate) mod hosts;
