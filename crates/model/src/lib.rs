@@ -44,7 +44,7 @@ pub use firewall::intent::{
     OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
 };
 pub use firewall::publish::{Hairpin, Protocol, Publication, PublishedPort, SetMark};
-pub use firewall::rule_owner::{RuleOwner, RuleOwnerId};
+pub use firewall::rule_owner::{RuleConflict, RuleOwner, RuleOwnerId};
 pub use host_settings::HostSettings;
 pub use kernel::change::Change;
 pub use kernel::error::KernelError;

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication, RuleOwner, RuleOwnerId,
+    Backend, Family, Forwarding, ForwardingBackend, KernelError, Mac, Owner, Publication, RuleConflict, RuleOwner,
+    RuleOwnerId,
 };
 
 /// A firewall behaviour that a plugin asks for, such as masquerading. The backend turns it into rules.
@@ -227,6 +228,22 @@ pub trait Firewall {
             (ForwardingBackend::Auto, preferred) => self.usable(preferred),
             (ForwardingBackend::Firewalld, _) => Err(KernelError::other("use firewalld", "it is not running")),
         }
+    }
+
+    /// Checks the host's settings for accept rules in other programs' firewalls.
+    ///
+    /// # Errors
+    /// When the settings file is invalid.
+    fn check_settings(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    /// Returns the shared rules because of which [`Firewall::install`] would refuse `intents`. Changes nothing.
+    ///
+    /// # Errors
+    /// When the rules cannot be read, or the intents need [settings](Firewall::check_settings) that are invalid.
+    fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
+        Ok(Vec::new())
     }
 
     /// Returns whether [`Firewall::install`] needs the host lock exclusively for `intents`. That is the case if the

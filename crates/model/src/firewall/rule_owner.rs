@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{Owner, OwnerTag};
+use crate::{KernelError, Owner, OwnerTag};
 
 /// The owner of some firewall rules, with the interface and address at which the rules expect it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -46,6 +46,15 @@ pub enum RuleOwnerId {
         /// Whether the subnet also has accept rules whose network is recorded, which replace these rules.
         is_replaced: bool,
     },
+}
+
+/// An existing firewall rule that prevents the installation of another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuleConflict {
+    /// The error with which the installation would fail.
+    pub error: KernelError,
+    /// An owner of the existing rule, if one is known. A rule with several owners causes one conflict for each.
+    pub holder: Option<RuleOwnerId>,
 }
 
 impl RuleOwner {

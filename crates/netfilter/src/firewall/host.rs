@@ -2,7 +2,7 @@
 
 use firewall_settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
-use model::{Backend, Family, Intent, KernelError, Owner};
+use model::{Backend, Family, Intent, KernelError, Owner, RuleConflict};
 use nix::libc::EPROTONOSUPPORT;
 
 use crate::conntrack::IsOwnAddress;
@@ -191,6 +191,25 @@ impl HostFirewall {
             self.plan_zone(&owner.network, intents, &accepts, last_replies.last());
         }
         Ok(())
+    }
+
+    /// Returns the shared chains because of which [`HostFirewall::install_nftables`] would fail.
+    pub(super) fn find_nftables_conflicts(
+        &mut self,
+        owner: &Owner,
+        intents: &[Intent],
+    ) -> Result<Vec<RuleConflict>, KernelError> {
+        let required = Required { chains: Required::of(owner, intents).chains, ..Required::default() };
+        if required.chains.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        self.required_nft()?;
+        // The sets of an outdated layout have other keys, and only an upgrade would show the conflicts.
+        if upgrade::outdated_tables(&self.versions).any(|table| table == INET) {
+            return Ok(Vec::new());
+        }
+        ruleset::find_conflicts(self.required_nft()?, &required, owner, intents)
     }
 
     /// Adds the subnets that iptables masquerades to cnm's forward filter, which drops invalid packets and clamps the

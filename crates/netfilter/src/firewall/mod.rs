@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use firewall_settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
-    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleOwner, RuleOwnerId,
+    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleConflict, RuleOwner,
+    RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -37,6 +38,18 @@ impl Firewall for HostFirewall {
 
     fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
         self.check_forwarding_backend(backend)
+    }
+
+    fn check_settings(&mut self) -> Result<(), KernelError> {
+        FirewallSettings::read()?;
+        Ok(())
+    }
+
+    fn find_conflicts(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
+        if has_accept_rules(intents) {
+            self.check_settings()?;
+        }
+        self.find_nftables_conflicts(owner, intents)
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {

@@ -5,7 +5,8 @@
 
 use std::collections::HashSet;
 
-use model::{Intent, KernelError, Owner, OwnerTag};
+use model::errno::EEXIST;
+use model::{Intent, KernelError, Owner, OwnerTag, RuleConflict, RuleOwner};
 
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::{other_tables, records};
@@ -184,6 +185,40 @@ pub(crate) fn install(
         Ok((Some(snapshot.generation), steps))
     })?;
     Ok(installed)
+}
+
+/// Plans the required elements like [`install`], and returns their conflicts instead of sending a transaction. Ignores
+/// the chains that ADD would delete because they contradict the `intents` of `owner`.
+pub(crate) fn find_conflicts(
+    nft: &mut Nft,
+    required: &Required,
+    owner: &Owner,
+    intents: &[Intent],
+) -> Result<Vec<RuleConflict>, KernelError> {
+    let mut conflicts = Vec::new();
+    for (wanted, mut existing) in look_up(nft, required, &[])?.elements {
+        if existing.is_none() {
+            existing = find_overlap(nft, &wanted, &[])?;
+        }
+        let Some(existing) = existing else { continue };
+        let error = match plan_element(nft, wanted, Some(existing.clone()), &[]) {
+            Ok(_) => continue,
+            Err(error) if error.errno == EEXIST => error,
+            Err(error) => return Err(error),
+        };
+
+        let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
+        chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
+        let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
+        for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
+            let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
+            conflicts.push(RuleConflict { error: error.clone(), holder });
+        }
+        if chain_owners.is_empty() {
+            conflicts.push(RuleConflict { error, holder: None });
+        }
+    }
+    Ok(conflicts)
 }
 
 /// Returns the steps that create or replace an element. `steps` are the earlier steps of the same transaction.
