@@ -5,7 +5,12 @@ use model::errno::{EACCES, EADDRINUSE, EHOSTUNREACH, EINVAL, ENETUNREACH};
 use model::{Change, KernelError, Link, LinkKind, Netns};
 
 /// The smallest MTU with which a link can have IPv6 addresses (RFC 8200), in bytes.
-const IPV6_MTU: u32 = 1280;
+pub(crate) const IPV6_MTU: u32 = 1280;
+/// The advice for an IPv6 address on a link whose MTU is below [`IPV6_MTU`].
+pub(crate) const IPV6_MTU_TOO_SMALL: &str =
+    "IPv6 needs an MTU of 1280 bytes at least: raise mtu, or leave the IPv6 subnet out of ipam";
+/// The advice for an IPv6 address on a link with `disable_ipv6`.
+pub(crate) const IPV6_DISABLED: &str = "IPv6 is disabled on the interface: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam";
 
 /// Converts the kernel's error for `change` into a CNI error that names the link instead of its index, and has advice
 /// on the usual causes. `link` is the changed link, if known.
@@ -32,12 +37,10 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
         (EINVAL, Change::AddAddress(_, address))
             if address.net.addr().is_ipv6() && link.is_some_and(|link| (1..IPV6_MTU).contains(&link.mtu)) =>
         {
-            "IPv6 needs an MTU of 1280 bytes at least: raise mtu, or leave the IPv6 subnet out of ipam"
+            IPV6_MTU_TOO_SMALL
         }
         // EACCES means that IPv6 is disabled. A missing CAP_NET_ADMIN would cause EPERM.
-        (EACCES, Change::AddAddress(_, address)) if address.net.addr().is_ipv6() => {
-            "IPv6 is disabled on the interface: set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, or leave the IPv6 subnet out of ipam"
-        }
+        (EACCES, Change::AddAddress(_, address)) if address.net.addr().is_ipv6() => IPV6_DISABLED,
         (ENETUNREACH | EHOSTUNREACH, Change::AddRoute(route)) if route.gateway.is_some() => {
             "the gateway must be in a subnet that the interface has an address of: correct the route, or the gateway, in ipam"
         }

@@ -69,7 +69,8 @@ fn delete_selected(
     failures.into_result().map(|()| stale)
 }
 
-fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
+/// Returns the owners of the rules that [`delete`] would delete.
+pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
     let mut rule_owners = kernel.firewall().rule_owners()?;
     let links = kernel.select_links(&|_| true)?;
     let mut marks = Marks::default();

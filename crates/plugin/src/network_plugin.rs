@@ -130,6 +130,6 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn status(&self, request: &Request) -> Result<(), Error> {
         let (mut linux, driver) = open::<D>(request, None).map_err(call::unavailable)?;
         let ipam = self.permitted_ipam(&driver, request).map_err(call::unavailable)?;
-        verbs(&driver, ipam.as_ref()).status(&mut linux, call::problems(request))
+        verbs(&driver, ipam.as_ref()).with_request(request).status(&mut linux, call::problems(request))
     }
 }

@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 
 use cni::json::Node;
-use cni::{Code, Command, Dns, Error, Request};
-use ipnet::IpNet;
+use cni::{Code, Dns, Error, Request};
 use model::configuration::{MAX_LINK_NAME, MacSource, is_deleting, link_name, masquerade_backend, mtu, wanted_mac};
-use model::interface::{Dad, first_address};
+use model::interface::Dad;
 use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
@@ -82,8 +81,6 @@ pub struct Bridge {
     pub(crate) icc: bool,
     pub(crate) other_hosts: OtherHosts,
     pub(crate) ipam: Option<String>,
-    /// The gateway addresses that follow from the keys of `ipam`. Only STATUS needs them.
-    pub(crate) gateways: Vec<IpNet>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     pub(crate) dns: Option<Dns>,
 }
@@ -111,7 +108,7 @@ impl Bridge {
             mac => mac?,
         };
 
-        let mut network = Self {
+        let network = Self {
             bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
             is_gateway: default_route || conf.flag("isGateway")?,
@@ -141,17 +138,12 @@ impl Bridge {
             icc: conf.optional_flag("icc")?.unwrap_or(true),
             other_hosts: OtherHosts::None,
             ipam: request.ipam_type()?.map(str::to_owned),
-            gateways: Vec::new(),
             dns: request.dns_override()?,
         };
 
         // DEL and GC must also work if the configuration has become invalid since ADD.
         if !is_deleting(request.command) {
             network.check(&conf)?;
-        }
-        if request.command == Command::Status && network.is_gateway {
-            let gateways = gateways(request.ipam()?).into_iter();
-            network.gateways = gateways.filter(|gateway| network.has_gateway(Family::of(gateway.addr()))).collect();
         }
         Ok(network)
     }
@@ -278,21 +270,6 @@ fn masquerade(
 
     let backend = masquerade_backend(conf, context, masquerades.contains(&true))?;
     Ok(masquerades.map(|masquerades| if masquerades { backend } else { None }))
-}
-
-/// Returns the gateways of the subnets in `ipam`, read in host-local's format. Invalid values are ignored, because
-/// another IPAM plugin may use the same keys differently.
-fn gateways(ipam: Option<Node<'_>>) -> Vec<IpNet> {
-    let Some(ipam) = ipam else { return Vec::new() };
-    let sets = ipam.list("ranges").unwrap_or_default();
-    let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
-    ranges.chain([ipam]).filter_map(gateway_of_range).collect()
-}
-
-fn gateway_of_range(range: Node<'_>) -> Option<IpNet> {
-    let subnet = range.cidr("subnet").ok()??;
-    let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet))?;
-    IpNet::new(gateway, subnet.prefix_len()).ok()
 }
 
 /// Parses the VLAN id at `key` in an entry of `vlanTrunk`.

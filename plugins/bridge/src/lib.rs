@@ -170,9 +170,9 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 
     fn needs(&self) -> Vec<Need> {
-        let mut needs = vec![Need::Bridge { name: self.bridge.clone(), vlan_filtering: self.vlan_filtering }];
-        if !self.gateways.is_empty() {
-            needs.push(Need::Addresses { link: self.gateway_device(), addresses: self.gateways.clone() });
+        let mut needs = Vec::new();
+        if self.vlan_filtering {
+            needs.push(Need::VlanFiltering(self.bridge.clone()));
         }
         if let Some(backend) = self.masquerade.into_iter().flatten().next() {
             needs.push(Need::Firewall(backend));

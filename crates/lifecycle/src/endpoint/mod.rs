@@ -125,7 +125,8 @@ fn check_mac(object: &str, link: &Link, interface: Option<&Interface>) -> Result
     }
 }
 
-fn bridge_is_full(spec: &LinkSpec) -> Error {
+/// Returns the error for a link whose bridge has no free port.
+pub(crate) fn bridge_is_full(spec: &LinkSpec) -> Error {
     let bridge = spec.master.as_deref().unwrap_or_default();
     Error::internal(format!("bridge {bridge} is full: a Linux bridge has at most 1,023 ports"))
         .with_details("attach further containers to a network on another bridge")

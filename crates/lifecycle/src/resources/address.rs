@@ -68,18 +68,11 @@ fn resolve_conflicts(
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let net = address.net;
     for other in session.kernel.addresses(Netns::Host, link.index)? {
-        let no_conflict = other.addr().is_ipv4() != net.addr().is_ipv4()
-            || (net.addr().is_ipv6() && !other.contains(&net.addr()) && !net.contains(&other.addr()));
-        if other == net || no_conflict {
+        if other == net || !are_competing(net, other) {
             continue;
         }
         if on_conflict == OnConflict::Fail {
-            return Err(Error::config(format!(
-                "failed to set bridge addr: {name:?} already has an IP address different from {net}"
-            ))
-            .with_details(format!(
-                "it has {other}: remove that with \"ip address del {other} dev {name}\", use another bridge, or set forceAddress"
-            )));
+            return Err(different_address(name, net, other));
         }
         let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(other));
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
@@ -98,6 +91,19 @@ fn resolve_conflicts(
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
     }
     Ok(())
+}
+
+/// Whether a network's link may have only one of two addresses: both are IPv4, or their IPv6 subnets overlap.
+pub(crate) fn are_competing(one: IpNet, other: IpNet) -> bool {
+    (one.addr().is_ipv4() && other.addr().is_ipv4()) || one.contains(&other.addr()) || other.contains(&one.addr())
+}
+
+/// Returns the reference plugin's error for a bridge that has the address `other` in place of `wanted`.
+pub(crate) fn different_address(name: &str, wanted: IpNet, other: IpNet) -> Error {
+    Error::config(format!("failed to set bridge addr: {name:?} already has an IP address different from {wanted}"))
+        .with_details(format!(
+            "it has {other}: remove that with \"ip address del {other} dev {name}\", use another bridge, or set forceAddress"
+        ))
 }
 
 /// Adds an address, and on the host the route to its subnet, if they are missing.

@@ -61,6 +61,18 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     Ok(kernel.firewall().add_to_zones()?)
 }
 
+/// Fails if [`install`] would fail because of rules that are not stale. Changes nothing.
+pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
+    let conflicts = kernel.firewall().find_conflicts(owner, intents)?;
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+
+    let stale = stale_rules::find(kernel, Untraceable::All)?;
+    let lasting = conflicts.into_iter().find(|conflict| conflict.holder.as_ref().is_none_or(|id| !stale.contains(id)));
+    lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
+}
+
 /// Installs the rules under the host lock, so that the DEL of the network's last endpoint cannot delete shared rules
 /// that were just found to exist.
 fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {

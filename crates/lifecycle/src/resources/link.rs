@@ -70,6 +70,19 @@ pub(super) fn check_existing(
     Ok(())
 }
 
+/// Fails if [`ensure`] would fail because of a link that exists. Changes nothing.
+pub(crate) fn check_available(
+    session: &mut Session<'_>,
+    network: &str,
+    lifetime: LinkLifetime,
+    spec: &LinkSpec,
+) -> Result<(), Error> {
+    match find(session, spec)? {
+        Some(link) => check_usable(session, network, lifetime, spec, &link),
+        None => link_errors::refuse_taken(session, spec),
+    }
+}
+
 /// Fails if an existing link belongs to another network, or cannot become what is described.
 fn check_usable(
     session: &mut Session<'_>,

@@ -28,28 +28,36 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
 /// Explains `EEXIST` for a link whose name is free: another link has the same VNI or VLAN ID, or the veth peer's name
 /// is taken.
 pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, network: &str, error: KernelError) -> Error {
-    match (&spec.kind, &spec.parent, &spec.peer) {
-        (_, _, Some(peer)) if matches!(session.link(Netns::Host, &peer.name), Ok(Some(_))) => {
-            Error::config(format!("{:?} already exists but is not an end of a veth pair", peer.name))
-                .with_details("this network needs a device of this name: rename or remove it")
-        }
-        (LinkKind::Vlan { id }, Some(parent), _) => vlan_taken(session, &parent.name, *id, error),
-        (LinkKind::Vxlan(vxlan), ..) => vni_taken(session, vxlan, network, error),
+    if let Err(taken) = refuse_taken(session, spec) {
+        return taken;
+    }
+    match (&spec.kind, &spec.parent) {
+        (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) => Error::from(error).with_details(format!(
+            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, or name another master"
+        )),
+        (LinkKind::Vxlan(vxlan), _) => vni_taken(session, vxlan, network, error),
         _ => Error::new(Code::TryAgain, format!("{} was created and deleted meanwhile; try again", spec.name)),
     }
 }
 
-/// Returns the error for a VLAN ID that another interface has on the same parent.
-fn vlan_taken(session: &mut Session<'_>, parent: &str, id: u16, error: KernelError) -> Error {
+/// Fails if a link of the host has the VLAN ID of a new shared link, or the name of its veth peer.
+pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
+    if let Some(peer) = &spec.peer
+        && matches!(session.link(Netns::Host, &peer.name), Ok(Some(_)))
+    {
+        return Err(Error::config(format!("{:?} already exists but is not an end of a veth pair", peer.name))
+            .with_details("this network needs a device of this name: rename or remove it"));
+    }
+
+    let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
     let parent_index = session.link(Netns::Host, parent).ok().flatten().map_or(0, |link| link.index);
-    let has_id =
-        |link: &Link| link.kind == LinkKind::Vlan { id } && link.parent == parent_index && link.parent_netns.is_none();
+    let has_id = |link: &Link| link.kind == spec.kind && link.parent == parent_index && link.parent_netns.is_none();
     match session.kernel.links(Netns::Host, 0).ok().and_then(|links| links.into_iter().find(has_id)) {
-        Some(link) => Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
-            .with_details(format!("name {} as master", link.name)),
-        None => Error::from(error).with_details(format!(
-            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, or name another master"
-        )),
+        Some(link) => {
+            Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
+                .with_details(format!("name {} as master", link.name)))
+        }
+        None => Ok(()),
     }
 }
 
@@ -174,12 +182,17 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
 fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent, error: &KernelError) -> Error {
     let mtu = session.link(parent.netns, &parent.name).ok().flatten().map_or(u32::MAX, |link| link.mtu);
     check_mtu(spec.mtu, mtu).err().unwrap_or_else(|| {
-        let kind = spec.kind.name();
-        Error::internal(format!("failed to create {kind}: the kernel does not take {} as master: {error}", parent.name))
-            .with_details(
-                "it must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); name another one as master, see: ip -d link show",
-            )
+        let Error { code, msg, details } = not_ethernet(&spec.kind, &parent.name);
+        Error { code, msg: format!("{msg}: {error}"), details }
     })
+}
+
+/// Returns the error for a parent that is not an Ethernet interface.
+pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
+    let kind = kind.name();
+    Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master")).with_details(
+        "it must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); name another one as master, see: ip -d link show",
+    )
 }
 
 /// Fails if the MTU `wanted` is larger than the parent's MTU.

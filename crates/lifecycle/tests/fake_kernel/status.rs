@@ -4,8 +4,8 @@ use cni::{Code, Error};
 use fake_kernel::{EBUSY, FakeKernel, FaultyKernel};
 use lifecycle::{Problems, check_needs};
 use model::{
-    Backend, Change, IpvlanFlag, IpvlanMode, Kernel, KernelFeature, LinkKind, LinkName, LinkSpec, MacvlanMode, Need,
-    Netns, Parent,
+    Address, Backend, Change, IpvlanFlag, IpvlanMode, Kernel, KernelFeature, LinkKind, LinkName, LinkSpec, MacvlanMode,
+    Need, Netns, Parent, SharedResource,
 };
 
 use crate::described::{Described, refuse};
@@ -18,6 +18,20 @@ fn check(memory: &FakeKernel, need: Need) -> Result<(), Error> {
 /// The code of the error, and its message.
 fn refusal(memory: &FakeKernel, need: Need) -> (Code, String) {
     let error = check(memory, need).unwrap_err();
+    (error.code, error.msg)
+}
+
+/// STATUS of a network that gives a link of the host this address, with `forceAddress`.
+fn check_address(memory: &FakeKernel, link: &str, address: &str) -> Result<(), Error> {
+    let mut driver = Described::default();
+    let address = Address::without_dad(address.parse().unwrap());
+    driver.join.network = vec![SharedResource::Address { link: link.into(), address, force: true }];
+    lifecycle::Verbs::new(&driver, None).status(&mut memory.clone(), Problems::All)
+}
+
+/// The code and the message of the error for an address of cni0.
+fn address_refusal(memory: &FakeKernel, address: &str) -> (Code, String) {
+    let error = check_address(memory, "cni0", address).unwrap_err();
     (error.code, error.msg)
 }
 
@@ -131,6 +145,15 @@ fn status_fails_exactly_if_add_does_because_of_the_parent() {
 }
 
 #[test]
+fn cnm_status_fails_like_add_if_the_parents_vlan_has_another_name() {
+    let mut memory = FakeKernel::new();
+    add_card(&mut memory, "up0", 1);
+    memory.create(&LinkSpec { parent: parent("up0"), ..LinkSpec::new("office", LinkKind::Vlan { id: 10 }) }).unwrap();
+    let [status, add] = status_and_add(&memory, "up0.10", PASSTHRU, None).map(Result::unwrap_err);
+    assert_eq!((status.code, status.msg), (Code::NotAvailable, add.msg));
+}
+
+#[test]
 fn a_shared_link_must_be_up_if_it_exists() {
     let mut memory = FakeKernel::new();
     let need = || Need::NotDown("cni0".into());
@@ -144,32 +167,32 @@ fn a_shared_link_must_be_up_if_it_exists() {
 #[test]
 fn an_existing_bridge_must_fit_the_network() {
     let mut memory = FakeKernel::new().with_vlan_filtering();
-    let need = |vlan_filtering| Need::Bridge { name: "cni0".into(), vlan_filtering };
+    let need = || Need::VlanFiltering("cni0".into());
     let create = |memory: &mut FakeKernel, kind| {
         let _ = memory.apply(model::Netns::Host, &[Change::DeleteLink(LinkName::Name("cni0".into()))]);
         memory.create(&LinkSpec::new("cni0", kind)).unwrap();
     };
-    check(&memory, need(true)).unwrap();
+    check(&memory, need()).unwrap();
     create(&mut memory, LinkKind::Bridge { vlan_filtering: true });
-    check(&memory, need(true)).unwrap();
-    check(&memory, need(false)).unwrap();
+    check(&memory, need()).unwrap();
     create(&mut memory, LinkKind::Bridge { vlan_filtering: false });
-    check(&memory, need(false)).unwrap();
     let refused = (Code::NotAvailable, "bridge cni0 has VLAN filtering off".into());
-    assert_eq!(refusal(&memory, need(true)), refused);
+    assert_eq!(refusal(&memory, need()), refused);
     create(&mut memory, LinkKind::Dummy);
-    let refused = (Code::NotAvailable, "\"cni0\" already exists but is not a bridge".into());
-    assert_eq!(refusal(&memory, need(false)), refused);
+    let error = lifecycle::Verbs::new(&Described::bridge(), None).status(&mut memory, Problems::OfAdd).unwrap_err();
+    assert_eq!(
+        (error.code, error.msg),
+        (Code::NotAvailable, "\"cni0\" already exists but is not a bridge but dummy".into())
+    );
 }
 
 #[test]
 fn vlan_filtering_must_be_in_the_kernel_if_the_bridge_does_not_exist() {
     let memory = FakeKernel::new();
-    let need = |vlan_filtering| Need::Bridge { name: "cni0".into(), vlan_filtering };
-    check(&memory, need(false)).unwrap();
-    let (code, message) = refusal(&memory, need(true));
+    let need = || Need::VlanFiltering("cni0".into());
+    let (code, message) = refusal(&memory, need());
     assert!(code == Code::NotAvailable && message.contains("this kernel has no VLAN filtering"), "{message}");
-    let check = |kernel: &mut FaultyKernel<FakeKernel>| check_needs(kernel, vec![need(true)], Problems::OfAdd);
+    let check = |kernel: &mut FaultyKernel<FakeKernel>| check_needs(kernel, vec![need()], Problems::OfAdd);
     let error = refuse(&FakeKernel::new().with_vlan_filtering(), "list the VLANs", EBUSY, check).unwrap_err();
     assert!(error.msg.starts_with("list the VLANs"), "{error}");
 }
@@ -206,7 +229,6 @@ fn connected_host() -> FakeKernel {
 #[test]
 fn a_gateway_address_must_not_cut_the_host_off() {
     let memory = connected_host();
-    let need = |address: &str| Need::Addresses { link: "cni0".into(), addresses: vec![address.parse().unwrap()] };
     for free in [
         "10.1.2.1/24",
         // Only a part of up1's subnet: the host's address and everything else there is reached as before.
@@ -215,7 +237,7 @@ fn a_gateway_address_must_not_cut_the_host_off() {
         "192.168.0.1/16",
         "172.16.0.9/32",
     ] {
-        check(&memory, need(free)).unwrap();
+        check_address(&memory, "cni0", free).unwrap();
     }
     for (taken, reason) in [
         ("192.168.1.5/24", "is taken: \"up0\" has it"),
@@ -226,7 +248,7 @@ fn a_gateway_address_must_not_cut_the_host_off() {
         ("192.168.1.2/30", "contains the host's default gateway 192.168.1.1 on \"up0\""),
         ("192.168.1.1/16", "contains the host's default gateway 192.168.1.1 on \"up0\""),
     ] {
-        let (code, message) = refusal(&memory, need(taken));
+        let (code, message) = address_refusal(&memory, taken);
         assert!(code == Code::NotAvailable && message.contains(reason), "{taken}: {message}");
     }
 }
@@ -234,14 +256,10 @@ fn a_gateway_address_must_not_cut_the_host_off() {
 #[test]
 fn addresses_of_the_link_itself_and_of_links_that_are_down_are_no_conflict() {
     let mut memory = connected_host();
-    let need = |link: &str, address: &str| {
-        let addresses = vec![address.parse().unwrap()];
-        Need::Addresses { link: link.into(), addresses }
-    };
-    check(&memory, need("up0", "192.168.1.5/24")).unwrap();
-    check(&memory, need("up0", "192.168.1.2/24")).unwrap();
+    check_address(&memory, "up0", "192.168.1.5/24").unwrap();
+    check_address(&memory, "up0", "192.168.1.2/24").unwrap();
     bring_down(&mut memory, "up1");
-    check(&memory, need("cni0", "172.16.0.1/16")).unwrap();
+    check_address(&memory, "cni0", "172.16.0.1/16").unwrap();
 }
 
 /// ADD does not look for conflicts of addresses that the link has already.
@@ -250,9 +268,8 @@ fn a_conflict_of_an_existing_address_does_not_make_add_fail() {
     let mut memory = connected_host();
     let bridge = memory.create(&LinkSpec::new("cni0", LinkKind::Bridge { vlan_filtering: false })).unwrap();
     add_address(&mut memory, bridge.index, "172.16.0.1/16");
-    let need = |address: &str| Need::Addresses { link: "cni0".into(), addresses: vec![address.parse().unwrap()] };
-    assert_eq!(refusal(&memory, need("172.16.0.1/16")).0, Code::LimitedConnectivity);
-    assert_eq!(refusal(&memory, need("172.16.0.2/16")).0, Code::NotAvailable);
+    assert_eq!(address_refusal(&memory, "172.16.0.1/16").0, Code::LimitedConnectivity);
+    assert_eq!(address_refusal(&memory, "172.16.0.2/16").0, Code::NotAvailable);
 }
 
 /// The gateway is reached by up0. Another card has an address with a longer prefix, which does not help.
@@ -266,8 +283,7 @@ fn only_subnets_of_the_gateways_own_link_keep_it_reachable() {
             add_default_route(&mut memory, link, "192.168.1.1");
         }
     }
-    let need = Need::Addresses { link: "cni0".into(), addresses: vec!["192.168.1.5/26".parse().unwrap()] };
-    let (_, message) = refusal(&memory, need);
+    let (_, message) = address_refusal(&memory, "192.168.1.5/26");
     assert!(message.contains("contains the host's default gateway 192.168.1.1 on \"up0\""), "{message}");
 }
 
@@ -280,8 +296,7 @@ fn a_default_gateway_with_a_route_of_its_own_is_no_conflict() {
         model::Route { link: up0, scope: Some(253), ..model::Route::new("10.9.0.1/32".parse().unwrap(), None) };
     change(&mut memory, Change::AddRoute(gateway));
     add_default_route(&mut memory, up0, "10.9.0.1");
-    let need = |address: &str| Need::Addresses { link: "cni0".into(), addresses: vec![address.parse().unwrap()] };
-    check(&memory, need("10.9.0.7/24")).unwrap();
-    let (_, message) = refusal(&memory, need("10.9.0.1/24"));
+    check_address(&memory, "cni0", "10.9.0.7/24").unwrap();
+    let (_, message) = address_refusal(&memory, "10.9.0.1/24");
     assert!(message.contains("contains the host's default gateway 10.9.0.1 on \"up0\""), "{message}");
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use cni::json::Json;
 use cni::{AddResult, Error, Request};
-use ipnet::IpNet;
 
 use crate::{Backend, ForwardingBackend, Host, KernelFeature, Mac, Owner, Resource, SharedResource};
 
@@ -150,21 +149,8 @@ pub enum Need {
     Parent(String),
     /// If the host has a link of this name, it is up (otherwise code 51). ADD creates the link if it does not exist.
     NotDown(String),
-    /// These addresses can be assigned to a host link: no other link has one of them, and they would not break the
-    /// host's connectivity on another link. A conflict is code 50, or 51 if the link already has the addresses.
-    Addresses {
-        /// Name of the link, which may not exist yet.
-        link: String,
-        /// The addresses, with the prefix length of their subnets.
-        addresses: Vec<IpNet>,
-    },
-    /// If the host has a link of this name, it is a bridge that the network can use.
-    Bridge {
-        /// Name of the bridge.
-        name: String,
-        /// The network needs VLAN filtering.
-        vlan_filtering: bool,
-    },
+    /// The bridge of this name has VLAN filtering on. If it does not exist, the kernel supports VLAN filtering.
+    VlanFiltering(String),
     /// The module `br_netfilter` is loaded (otherwise code 51).
     BridgeNetfilter,
     /// The container DNS server, `cnm-resolver`, must be installed.
@@ -220,7 +206,7 @@ pub trait Driver: Sized {
     /// When the lease cannot be used, for example if it has no address.
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error>;
 
-    /// Returns what ADD needs from the host besides the described links and their parents. STATUS checks it.
+    /// Returns what ADD needs from the host besides the described objects. STATUS checks it.
     fn needs(&self) -> Vec<Need> {
         Vec::new()
     }

@@ -1,21 +1,25 @@
 //! STATUS: whether the host has what ADD will need.
 
+mod next_add;
+mod sample_lease;
+
 use std::collections::BTreeSet;
 
-use cni::{Code, Error};
-use ipnet::IpNet;
+use cni::json::Json;
+use cni::{AddResult, Code, Error, Request};
 use model::errno::EOPNOTSUPP;
 use model::{
-    Driver, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Need, Netns, Network, Owner,
-    Parent, SharedResource,
+    Driver, Endpoint, Join, Kernel, KernelFeature, Link, LinkKind, LinkName, LinkSpec, Mac, MacvlanMode, Need, Netns,
+    Network, Owner, Parent, SharedResource,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
 use crate::resources::address::refuse_conflict;
 use crate::resources::link_errors::{check_mtu, find_conflict};
-use crate::resources::unmanaged;
+use crate::resources::{link, unmanaged};
 use crate::session::{CallState, Session};
 use crate::{Ipam, Verbs};
+use sample_lease::sample_lease;
 
 /// Which problems STATUS reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,13 +37,66 @@ impl<D: Driver> Verbs<'_, D> {
     /// # Errors
     /// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
     pub fn status(&self, kernel: &mut dyn Kernel, problems: Problems) -> Result<(), Error> {
-        let Self { driver, ipam, .. } = *self;
+        let Self { driver, ipam, request, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
 
-        let network = driver.network();
-        let endpoint = driver.endpoint(&Owner::new("", "", ""), Mac([0; 6]));
-        report(problems, check_links(kernel, &network, endpoint.link.as_ref(), problems))?;
-        ipam.map_or(Ok(()), Ipam::status)
+        let owner = Owner::new(request.map_or("", |request| &request.network), "", "eth0");
+        let sample = SampleAdd {
+            owner: &owner,
+            network: &driver.network(),
+            endpoint: &driver.endpoint(&owner, Mac([0; 6])),
+            join: &|lease| driver.join(&owner, "", lease),
+            request,
+            ipam_conf: driver.ipam_conf(),
+        };
+        sample.check(kernel, ipam, problems)
+    }
+}
+
+/// What a driver describes for a container that does not exist. It is not generic, so that all drivers share its code.
+struct SampleAdd<'a> {
+    owner: &'a Owner,
+    network: &'a Network,
+    endpoint: &'a Endpoint,
+    join: &'a dyn Fn(AddResult) -> Result<Join, Error>,
+    request: Option<&'a Request>,
+    /// The driver's replacement for the request's `ipam`.
+    ipam_conf: Option<&'a Json>,
+}
+
+impl SampleAdd<'_> {
+    /// Checks the description against the host, and asks the IPAM plugin.
+    fn check(&self, kernel: &mut dyn Kernel, ipam: Option<&dyn Ipam>, problems: Problems) -> Result<(), Error> {
+        report(problems, check_links(kernel, self.network, self.endpoint.link.as_ref(), problems))?;
+        let mut state = CallState::default();
+        let session = &mut Session::new(kernel, &mut state);
+        self.check_bridges(session).map_err(not_available)?;
+
+        // Ask before the ranges are used, so that an invalid range is reported as an invalid configuration.
+        ipam.map_or(Ok(()), Ipam::status)?;
+        let lease = sample_lease(self.request, self.ipam_conf);
+        let is_lease_known = !lease.ips.is_empty();
+        let join = match (self.join)(lease) {
+            Err(error) if is_lease_known && problems == Problems::All => return Err(not_available(error)),
+            // Drivers refuse an empty lease. And a runtime may pass more ranges to ADD.
+            join => join.unwrap_or_default(),
+        };
+
+        report(problems, check_addresses(session, &join.network))?;
+        if problems == Problems::All {
+            next_add::check(session, self, &join).map_err(not_available)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a link has the name of the network's bridge, but cannot be used.
+    fn check_bridges(&self, session: &mut Session<'_>) -> Result<(), Error> {
+        for resource in &self.network.resources {
+            if let SharedResource::Link(spec @ LinkSpec { kind: LinkKind::Bridge { .. }, .. }) = resource {
+                link::check_available(session, &self.owner.network, self.network.lifetime, spec)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -48,7 +105,13 @@ impl<D: Driver> Verbs<'_, D> {
 /// # Errors
 /// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
 pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems) -> Result<(), Error> {
-    needs.into_iter().try_for_each(|need| report(problems, check_need(kernel, need)))
+    for need in needs {
+        if problems == Problems::All && matches!(need, Need::Forwarding(_)) {
+            kernel.firewall().check_settings().map_err(unusable)?;
+        }
+        report(problems, check_need(kernel, need))?;
+    }
+    Ok(())
 }
 
 /// Passes on the result of a check, but drops a connectivity error (code 51) unless `problems` asks for it.
@@ -73,8 +136,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
                 .with_details(format!("endpoints are cut off; bring it up with: ip link set {name} up"))),
             _ => Ok(()),
         },
-        Need::Addresses { link, addresses } => check_addresses(kernel, &link, addresses),
-        Need::Bridge { name, vlan_filtering } => check_bridge(kernel, &name, vlan_filtering),
+        Need::VlanFiltering(bridge) => check_bridge_filters_vlans(kernel, &bridge),
     }
 }
 
@@ -93,31 +155,32 @@ fn limited(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
 
-/// Checks the addresses of a host link for conflicts. If the link already has the address, a conflict only limits
-/// connectivity, because ADD does not check that address again.
-fn check_addresses(kernel: &mut dyn Kernel, name: &str, addresses: Vec<IpNet>) -> Result<(), Error> {
-    let existing = match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? {
-        Some(link) => kernel.addresses(Netns::Host, link.index)?,
-        None => Vec::new(),
-    };
-
-    let (existing, new): (Vec<IpNet>, Vec<IpNet>) =
-        addresses.into_iter().partition(|address| existing.contains(address));
-    new.into_iter().try_for_each(|address| refuse_conflict(kernel, name, address)).map_err(not_available)?;
-    existing.into_iter().try_for_each(|address| refuse_conflict(kernel, name, address)).map_err(limited)
+/// Checks a network's addresses for conflicts with other links of the host. If the network's link already has the
+/// address, a conflict only limits connectivity, because ADD does not check that address again.
+fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for resource in resources {
+        let SharedResource::Address { link, address, .. } = resource else { continue };
+        let Err(conflict) = refuse_conflict(session.kernel, link, address.net) else { continue };
+        match session.link(Netns::Host, link)? {
+            Some(link) if session.kernel.addresses(Netns::Host, link.index)?.contains(&address.net) => {
+                outcome = outcome.and(Err(limited(conflict)));
+            }
+            _ => return Err(not_available(conflict)),
+        }
+    }
+    outcome
 }
 
-/// Checks whether a link of the host, if it exists, is a bridge that the network can use.
-fn check_bridge(kernel: &mut dyn Kernel, name: &str, vlan_filtering: bool) -> Result<(), Error> {
+/// Checks that a bridge has VLAN filtering on, or can be created with it.
+fn check_bridge_filters_vlans(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     match kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.map(|link| link.kind) {
-        None if vlan_filtering => check_vlan_filtering(kernel),
-        None => Ok(()),
-        Some(LinkKind::Bridge { vlan_filtering: has }) if has || !vlan_filtering => Ok(()),
-        Some(LinkKind::Bridge { .. }) => {
+        None => check_vlan_filtering(kernel),
+        Some(LinkKind::Bridge { vlan_filtering: false }) => {
             let advice = format!("switch it on with: ip link set {name} type bridge vlan_filtering 1");
             Err(unusable(format!("bridge {name} has VLAN filtering off")).with_details(advice))
         }
-        Some(_) => Err(unusable(format!("{name:?} already exists but is not a bridge"))),
+        Some(_) => Ok(()),
     }
 }
 

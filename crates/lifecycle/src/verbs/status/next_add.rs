@@ -1,0 +1,131 @@
+//! The refusals of ADD that only `cnm status` reports.
+//!
+//! Runtimes do not get them: running containers still work, some refusals depend on the container's addresses, and
+//! others end with a DEL, which Nomad skips after a failed STATUS.
+
+use cni::Error;
+use ipnet::IpNet;
+use model::{Join, LinkKind, LinkSpec, Netns, Resource, SharedResource};
+
+use super::{SampleAdd, unusable};
+use crate::advice::{IPV6_DISABLED, IPV6_MTU, IPV6_MTU_TOO_SMALL};
+use crate::endpoint::bridge_is_full;
+use crate::resources::{address, firewall, link, link_errors};
+use crate::session::Session;
+
+/// The most ports that a Linux bridge can have: `BR_MAX_PORTS`, without the reserved port 0.
+const MAX_BRIDGE_PORTS: usize = 1023;
+
+/// Fails if the state of the host would make the next ADD fail.
+pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
+    let SampleAdd { owner, network, endpoint, .. } = *sample;
+    for resource in network.resources.iter().chain(&join.network) {
+        match resource {
+            SharedResource::Link(spec) => link::check_available(session, &owner.network, network.lifetime, spec)?,
+            SharedResource::Parent { netns: Netns::Host, name, created_as: Some(spec), .. } => {
+                if session.link(Netns::Host, name)?.is_none() {
+                    link_errors::refuse_taken(session, spec)?;
+                }
+            }
+            SharedResource::Address { link, address, force } => {
+                refuse_disabled_ipv6(session, link, address.net)?;
+                if !force {
+                    refuse_other_address(session, link, address.net, &join.network)?;
+                }
+            }
+            // `check_links` has checked these for every caller.
+            SharedResource::Parent { .. } | SharedResource::Unmanaged { .. } => {}
+            // A read-only `/proc/sys` proves nothing: in a pod, STATUS has other mounts than the runtime's ADD.
+            SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } => {}
+            // ADD accepts or overwrites what exists.
+            SharedResource::Port { .. }
+            | SharedResource::Vlans { .. }
+            | SharedResource::Up { .. }
+            | SharedResource::Rule(_)
+            | SharedResource::Unreachable(_)
+            | SharedResource::Fdb { .. }
+            | SharedResource::Neighbours { .. } => {}
+        }
+    }
+
+    if let Some(spec) = &endpoint.link {
+        check_endpoint_link(session, spec, join)?;
+    }
+    for resource in &join.endpoint {
+        // In the sandbox, ADD enables IPv6.
+        if let Resource::Address { netns: Netns::Host, link, address } = resource {
+            refuse_disabled_ipv6(session, link, address.net)?;
+        }
+    }
+
+    let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
+    firewall::use_kernel_names(session, &mut intents)?;
+    firewall::refuse_conflicts(session.kernel, owner, &intents)
+}
+
+/// Fails if the kernel would refuse the endpoint's link on its bridge or parent, or the link's MTU is too small.
+fn check_endpoint_link(session: &mut Session<'_>, spec: &LinkSpec, join: &Join) -> Result<(), Error> {
+    let mut mtu = spec.mtu;
+    if let (Netns::Host, Some(name)) = (spec.requested_in(), spec.attached_to())
+        && let Some(link) = session.link(Netns::Host, name)?
+    {
+        if spec.master.is_some() && session.kernel.links(Netns::Host, link.index)?.len() >= MAX_BRIDGE_PORTS {
+            return Err(bridge_is_full(spec));
+        }
+        if matches!(spec.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. }) {
+            if link.name == "lo" || link.mac.is_none() {
+                return Err(link_errors::not_ethernet(&spec.kind, name));
+            }
+            mtu = mtu.or(Some(link.mtu));
+        }
+    }
+
+    match (mtu, join.result.ips.iter().find(|ip| ip.address.addr().is_ipv6())) {
+        (Some(mtu), Some(ip)) if mtu < IPV6_MTU => {
+            Err(unusable(format!("MTU {mtu} is too small for the subnet {}", ip.address))
+                .with_details(IPV6_MTU_TOO_SMALL))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if `address` is an IPv6 address, and the host link `name` has IPv6 disabled or would be created so.
+fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -> Result<(), Error> {
+    if address.addr().is_ipv4() {
+        return Ok(());
+    }
+
+    let disabled_by_default = session.kernel.sysctl(Netns::Host, "net/ipv6/conf/default/disable_ipv6")?;
+    let place = match (session.link(Netns::Host, name)?, disabled_by_default) {
+        (Some(link), _) if link.ipv6_off => name,
+        (None, Some(disabled)) if disabled != "0" => "a new interface",
+        // The IPv4 sysctl shows that `/proc/sys` is not hidden.
+        (_, None) if session.kernel.sysctl(Netns::Host, "net/ipv4/ip_forward")?.is_some() => {
+            return Err(unusable("the running kernel lacks IPv6")
+                .with_details("boot without ipv6.disable=1, or leave the IPv6 subnet out of ipam"));
+        }
+        _ => return Ok(()),
+    };
+    Err(unusable(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
+}
+
+/// Fails if the host link `name` has another address in place of `wanted`, which is one of the addresses in `resources`.
+fn refuse_other_address(
+    session: &mut Session<'_>,
+    name: &str,
+    wanted: IpNet,
+    resources: &[SharedResource],
+) -> Result<(), Error> {
+    let Some(link) = session.link(Netns::Host, name)? else { return Ok(()) };
+    let mut existing = session.kernel.addresses(Netns::Host, link.index)?;
+    existing.retain(|other| address::are_competing(wanted, *other));
+
+    // ADD ignores other addresses if the link has the lease's gateway, and the lease may come from any range.
+    let has_gateway = resources
+        .iter()
+        .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));
+    match existing.first() {
+        Some(other) if !has_gateway => Err(address::different_address(name, wanted, *other)),
+        _ => Ok(()),
+    }
+}

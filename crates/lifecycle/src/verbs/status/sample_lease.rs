@@ -1,0 +1,33 @@
+//! A substitute for the lease that ADD would get. CNI has no command that asks for a lease without reserving it.
+
+use cni::json::{Json, Node};
+use cni::{AddResult, Ip, Request};
+use model::interface::first_address;
+
+/// Returns a lease with each subnet of `host-local` and its gateway. The lease is empty for other IPAM plugins.
+///
+/// The subnet's network address stands for the container's address. `ipam_conf` replaces the request's `ipam`. Invalid
+/// ranges are skipped: the IPAM plugin reports them.
+pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
+    let mut lease = AddResult::default();
+    let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
+    if !matches!(ipam.text("type"), Ok(Some("host-local" | "host-local-ipam"))) {
+        return lease;
+    }
+
+    lease.ips.extend(sample_address(&ipam));
+    for set in &ipam.list("ranges").unwrap_or_default() {
+        for ip in set.as_list().unwrap_or_default().iter().filter_map(sample_address) {
+            if !lease.ips.contains(&ip) {
+                lease.ips.push(ip);
+            }
+        }
+    }
+    lease
+}
+
+fn sample_address(range: &Node<'_>) -> Option<Ip> {
+    let subnet = range.cidr("subnet").ok()??;
+    let gateway = range.ip("gateway").ok()?.or_else(|| first_address(subnet));
+    Some(Ip { address: subnet, gateway, interface: None })
+}
