@@ -3,5 +3,6 @@
 mod create;
 mod later_uplink;
 mod overlay;
+mod readiness;
 mod remove;
 mod unknown_keys;
