@@ -97,6 +97,7 @@ impl GatewayRedirection {
         }
         self.installed = Some(wanted);
 
+        // Closing is slow after a deletion. The table may have been replaced, or `changes` may begin with deletions.
         if changes.is_none_or(|steps| matches!(steps.first(), Some(Step::DeleteElement(_)))) {
             close_in_background(nft);
         }
@@ -247,6 +248,7 @@ fn chains(port: u16) -> Vec<Chain> {
 /// Returns the rules that choose the DNS server for a query to a gateway address. The network's local containers always
 /// get `cnm-resolver`. Other clients get it only if no other server listens on port 53.
 fn select_server(port: u16) -> Vec<Rule> {
+    // Drop packets that a client sends directly to the resolver's real port.
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
         rules.push(
@@ -262,6 +264,8 @@ fn select_server(port: u16) -> Vec<Rule> {
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
+    // Test whether any socket listens on port 53. `socket transparent` matches only if a socket would get the packet,
+    // so the rules for its two values cover all sockets.
     for is_transparent in [0, 1] {
         let socket = [
             Expression::SocketTransparent,

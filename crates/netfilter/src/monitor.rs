@@ -90,6 +90,7 @@ impl FirewallMonitor {
             match received {
                 Ok(true) => {}
                 Ok(false) => return Ok(changes),
+                // The socket's buffer has overflowed, so notifications are lost and anything may have changed.
                 Err(error) if error.raw_os_error() == Some(ENOBUFS) => {
                     *forward_chains = list_forward_chains();
                     let damage = damage.take().unwrap_or(FirewallDamage::Possible);

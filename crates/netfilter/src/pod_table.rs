@@ -1,4 +1,5 @@
-//! The table `inet cnm-pods` of a Kubernetes node with routed pods: source NAT, and who may send into the tunnel.
+//! Maintains the table `inet cnm-pods` on a Kubernetes node with routed pods. The table applies source NAT, and accepts
+//! the tunnel's VXLAN packets only from other nodes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -92,6 +93,7 @@ type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 #[derive(Debug)]
 pub struct PodTable {
     nft: Nft,
+    /// The settings from which this value has last written the rules. `None` before the first write.
     written: Option<PodRules>,
 }
 
@@ -170,6 +172,8 @@ impl PodRules {
     /// saved ruleset can be recognised by their comments.
     fn chains(&self) -> Vec<Chain> {
         let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
+        // A packet to another node's pod may come from outside this node's `podCIDR`, for example through a node port.
+        // Change its source to this node's gateway address, so that the replies are routed back to this node.
         let to_pods = self.pod_cidrs.iter().filter_map(|pod_cidr| {
             let family = Family::of(pod_cidr.addr());
             let gateway = first_address(*pod_cidr)?;
@@ -197,6 +201,8 @@ impl PodRules {
         chains
     }
 
+    /// Returns the rules of the chain `postrouting`. They masquerade the pods' packets, except to other pods and to the
+    /// `unmasqueraded` subnets.
     fn nat(&self) -> Vec<Rule> {
         let unchanged = |rule: Rule, reason: &str| rule.verdict(Verdict::Return).comment(reason);
         let to_pods = |rule: Rule, reason: &str| rule.verdict(Verdict::Goto(TO_PODS.into())).comment(reason);
@@ -241,6 +247,7 @@ impl VxlanEndpoint {
         rule.family(family).lookup(&[Selector::daddr(family)], nodes(family))
     }
 
+    /// Returns the rules that accept VXLAN packets from other nodes, and drop all other VXLAN packets to any node.
     fn senders(&self) -> Vec<Rule> {
         let family = Family::of(self.address);
         let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));

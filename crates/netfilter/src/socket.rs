@@ -7,12 +7,13 @@ use std::os::fd::AsFd;
 use netlink::Netlink;
 use system::grace_period::ParkedSocket;
 
-/// A netfilter socket that becomes a [`ParkedSocket`] when it is dropped. A plain close would wait for an RCU grace
-/// period if any process has just deleted something in nf_tables.
+/// A netfilter socket whose drop leaves the final close to the kernel's garbage collector ([`ParkedSocket`]). A plain
+/// close would wait for an RCU grace period if any process has just deleted something in nf_tables.
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// Set by `drop`. This field must come after `socket`, so that it is dropped later.
+    /// A second reference to the socket, which `drop` creates. This field must come after `socket`, so that closing
+    /// `socket` does not release the last reference.
     parked: Option<ParkedSocket>,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The kernel applies the NAT decision for a connection's first packet to all later packets. TCP connections end by
 //! themselves, but a UDP or SCTP client may keep its source port, and so the old destination, for a long time.
+//!
+//! An ingress port is a port that all hosts of an overlay publish and load-balance between its containers.
 
 mod socket;
 
@@ -21,8 +23,9 @@ pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 /// The protocols whose conntrack entries must be deleted when a published port changes.
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
-/// Deletes the conntrack entries of newly published UDP and SCTP ports that still lead to an old destination.
-/// `of_same_ports` lists the valid destinations, including the container's other attachments.
+/// Deletes the UDP and SCTP conntrack entries that still lead to an old destination after `redirections` were
+/// published. `of_same_ports` lists all valid redirections of these host ports, including other attachments'
+/// redirections.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     of_same_ports: &[Redirection],
@@ -41,6 +44,7 @@ pub(crate) fn delete_misdirected(
         if let Some(host) = redirection.host {
             return Ok(host == flow.to);
         }
+        // The port is published at all of the host's addresses. Keep connections to the same port on other machines.
         own_addresses.contains(flow.to)
     })
 }
@@ -91,11 +95,13 @@ pub(crate) fn delete_without_target(
             let earlier = earlier.get(&(protocol, flow.port)).unwrap_or(&no_targets);
             let wanted = wanted.get(&(protocol, flow.port)).unwrap_or(&no_targets);
             let target = SocketAddr::from(flow.reply_source);
+            // `flow.to` is the address that the client has connected to. It differs from `target` after DNAT.
             let is_misdirected = match target.ip() {
                 _ if wanted.is_reachable(&target) => {
                     protocol == Protocol::Udp && wanted.standby.contains(&target) && flow.to != target.ip()
                 }
                 _ if wanted.unreachable.contains(&target) => protocol == Protocol::Udp || !flow.has_reply,
+                // The container was removed from the port. Keep only direct connections to its own address.
                 _ if earlier.contains(&target) => flow.to != target.ip(),
                 _ if !PROTOCOLS.contains(&protocol) => false,
                 // The connection was not redirected: it began while the port had no container.

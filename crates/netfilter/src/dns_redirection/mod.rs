@@ -37,10 +37,10 @@ pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
 /// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
 ///
-/// The two differ if queries are redirected to an IPv4 loopback address: TCP then uses 127.0.0.1. The reason is that a
-/// transparent proxy in the sandbox intercepts TCP connections to all addresses except 127.0.0.1 and `::1`. The proxy
-/// would connect to the socket's real port, and would not recognise the responses, whose source port is rewritten to
-/// 53.
+/// The two addresses differ if queries are redirected to an IPv4 loopback address: TCP then uses 127.0.0.1. This
+/// bypasses a transparent proxy in the sandbox, which intercepts TCP connections to all addresses except 127.0.0.1 and
+/// `::1`. Such a proxy would connect to the socket's real port. It would then not recognise the responses, because
+/// their source port is rewritten to 53.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;
@@ -107,7 +107,9 @@ impl DnsRedirection {
             }
         }
 
-        // Rebuild the table, unless only elements of the NAT maps change: updating them in place keeps the connections.
+        // Empty `steps` mean here that the rules are missing, incomplete or use the other method, so rebuild the table.
+        // Stateless rules contain the addresses, so every change rebuilds them, too. Only the NAT maps are updated in
+        // place, which keeps the connections.
         if steps.is_empty() || method == DnsMethod::Stateless {
             steps.clear();
             if self.method.is_some() {
@@ -143,6 +145,7 @@ impl DnsRedirection {
         let requests: Vec<Request<'_>> = of_chains.chain(wanted.iter().map(Request::Element)).collect();
         let replies = self.nft.ask(&requests)?.replies;
         let (of_chains, of_elements) = replies.split_at(chains.len());
+        // `uses` is the kernel's count of the chain's rules plus the jumps to the chain.
         let has_rules = |(chain, reply): (&Chain, &Reply)| {
             reply.chain().is_some_and(|state| state.uses as usize >= chain.rules.len())
         };

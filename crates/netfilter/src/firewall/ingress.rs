@@ -40,7 +40,8 @@ impl HostFirewall {
     }
 }
 
-/// Checks that the container's network has ingress enabled.
+/// Checks that the container's network has ingress enabled. Only such a network has an `ingress-addresses-…` chain for
+/// its bridge.
 pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();

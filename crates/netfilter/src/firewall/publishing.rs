@@ -1,4 +1,7 @@
 //! Installs, compares and deletes published ports in both backends, including the reference plugin's rules.
+//!
+//! The backends are nftables and iptables. An `Owner` is an attachment, and a `Publication` lists the published ports
+//! of one of its addresses.
 
 use std::collections::HashSet;
 
@@ -45,6 +48,7 @@ impl HostFirewall {
         }
 
         for publication in publications(intents, Backend::Iptables) {
+            // Fail if another container has the port in nftables, unless `may_wait` lets this container queue for it.
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {
@@ -76,6 +80,8 @@ impl HostFirewall {
             let nft = self.required_nft()?;
             differences = nftables::ports::compare(nft, owner, &by_nftables)?;
             differences.extend(nftables::ports::conditions::compare(nft, owner, &by_nftables)?);
+            // Missing rules are no fault if the attachment has rules in the reference plugin's format instead: the
+            // container may have started before cnm was installed.
             if !differences.is_empty()
                 && (reference::has_ports(nft, owner)? || has_chain(Some(nft), "nat", &chain_of(owner))?)
             {

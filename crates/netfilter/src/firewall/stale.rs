@@ -104,15 +104,16 @@ impl HostFirewall {
             )?;
         }
 
+        // Apply the network's current `acceptPublishedPorts` to its remaining accept rules.
         for forwarding in forwardings(intents) {
             if !stale.is_empty() || forwarding.accepts_published.is_some() {
                 self.correct_accepts_of_network(forwarding)?;
             }
         }
 
-        // This flag makes ADD search for stale rules that were restored from a saved ruleset. Rules that
-        // `iptables-restore` has restored look like current rules, and may open ports that must stay closed. So always
-        // search if `acceptPublishedPorts` is false.
+        // `has_met_loaded_rules` makes ADD search for stale rules that were restored from a saved ruleset. `is_loaded`
+        // recognises what `nft -f` has restored. But rules from `iptables-restore` look like current rules, and may
+        // open ports that must stay closed. So always search if `acceptPublishedPorts` is false.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_met_loaded_rules |= all.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -146,11 +147,13 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
+        // `is_traceable` says that the rules are certainly cnm's, which their comment proves.
         subnets.push(RuleOwner { id, device, address, is_traceable: true });
     }
     Ok(subnets)
 }
 
+/// Deletes orphaned accept rules from iptables and from other programs' nftables tables.
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;

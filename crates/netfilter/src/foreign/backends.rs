@@ -1,5 +1,8 @@
 //! ADD, CHECK and DEL of the plugin `firewall` ([`Intent::Forward`]) for each backend. CHECK and DEL also handle rules
 //! that the reference plugin has created.
+//!
+//! An intent is a plugin's request to the firewall. Accept rules let the containers' packets through other programs'
+//! firewalls. A record is an empty chain in `inet cnm` whose name says which accept rules a subnet needs.
 
 use std::collections::HashSet;
 
@@ -95,6 +98,7 @@ impl HostFirewall {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
+            // Skip the attachments with the iptables backend: in iptables, they have rules per address, not per subnet.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -115,10 +119,13 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
+                // Other programs' nftables tables and firewalld can still drop the packets. So create the records and
+                // the accept rules for these firewalls, too.
                 let required = Required::beside_iptables(owner, forwarding);
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
+                // These two lines tell `install` whether to search for chains from an earlier configuration.
                 self.has_changed_setting |= has_other_setting(&accepts, &replies);
                 self.note(installed);
                 self.restore_in_other_tables(&accepts)?;
@@ -174,7 +181,8 @@ impl HostFirewall {
     }
 
     /// Deletes an endpoint's forwarding rules from every backend, and the reference plugin's rules for the `known`
-    /// addresses. Shared rules stay until the network's last endpoint is deleted.
+    /// addresses. Shared rules stay until the network's last endpoint is deleted. `known` holds the attachment's
+    /// intents, and is empty if DEL does not know them.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.with_backends(known);
@@ -248,8 +256,9 @@ impl HostFirewall {
     }
 }
 
-/// Returns a callback for DEL or GC of a network, which deletes unused accept rules from iptables and marks their
-/// subnets for removal from firewalld. The callback returns the steps for the nf_tables transaction.
+/// Returns the callback that DEL or GC calls with the accept rules that nobody needs any more. The callback returns the
+/// steps of an nf_tables transaction. These steps delete the rules from iptables, and mark their subnets for removal
+/// from firewalld.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = iptables_accept::delete(nft, accepts)?;

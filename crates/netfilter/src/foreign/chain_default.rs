@@ -30,6 +30,7 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
+    /// Whether the rule counts as part of the default if no explicit rule follows it.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -62,6 +63,7 @@ impl ChainDefault {
         effects: &[Effect],
         list: ListEffects<'_>,
     ) -> Result<Self, KernelError> {
+        // Collect the rules before the first rule that refuses every packet.
         let mut passed = Vec::new();
         for effect in effects {
             let effect = match effect {
@@ -95,6 +97,7 @@ fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
     match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
         Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
+        // The chain only logs, or rejects single protocols. `Log` lets the jump count as part of the default.
         None if !effects.is_empty() => Effect::Log,
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,

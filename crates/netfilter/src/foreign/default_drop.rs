@@ -53,6 +53,8 @@ fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError>
         for family in Family::BOTH.into_iter().filter(|family| chain.sees(*family)) {
             let (rules, default) = chain.read(nft, family)?;
             if default.refuses && !chain.is_untouched(nft, family)? {
+                // A subnet's accept rules all have the same comment. Two rules accept outgoing packets and their
+                // responses. A third rule exists only if the published ports are open.
                 let by_subnet = rules[..default.start].chunk_by(|rule, next| rule.comment == next.comment);
                 let opening = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
                 let accepts = opening.filter_map(|rules| parse_comment(&rules[0].comment));

@@ -12,6 +12,7 @@ use model::KernelError;
 use system::programs;
 
 const FIREWALLD: &str = "org.fedoraproject.FirewallD1";
+/// The D-Bus service, object path and interface for firewalld's zones.
 const ZONES: [&str; 3] = [FIREWALLD, "/org/fedoraproject/FirewallD1", "org.fedoraproject.FirewallD1.zone"];
 const BUS: [&str; 3] = ["org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freedesktop.DBus"];
 
@@ -78,7 +79,8 @@ impl fmt::Display for Member {
 pub(crate) struct ZoneMembers {
     pub(crate) network: String,
     pub(crate) zone: String,
-    /// The handle of firewalld's table.
+    /// The handle of firewalld's nftables table, or 0 without that table. A reload changes the handle, which tells cnm
+    /// to add the members again.
     pub(crate) handle: u64,
     pub(crate) members: Vec<Member>,
 }

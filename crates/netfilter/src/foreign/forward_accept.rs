@@ -32,8 +32,8 @@ pub(crate) struct ForwardAccept {
     /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
     /// everywhere except in a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The chain names to look up to learn the subnet's `acceptPublishedPorts`, each with the value that it stands for.
-    /// cnm stores that value in the kernel by creating an empty chain with one of these names.
+    /// The possible names of the empty chain by which cnm stores the subnet's `acceptPublishedPorts` in the kernel.
+    /// Each name is paired with the value that it stands for.
     pub(crate) setting_chains: Vec<(String, bool)>,
     /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
     /// the reference plugin.

@@ -2,6 +2,10 @@
 //!
 //! Packets from a subnet and their responses are accepted at the beginning of `FORWARD`, as by the reference plugin.
 //! The rules for new connections to the subnet are in `iptables_inbound`.
+//!
+//! Each subnet has a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps. The exception is a subnet without
+//! `precedes_host_rules`: all its rules are in `iptables_inbound`. The parameter `admin` is the name of the
+//! administrator's chain, by default `CNI-ADMIN`.
 
 use model::{Family, KernelError};
 
@@ -39,7 +43,8 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
     ]
 }
 
-/// Returns the requests whose replies [`compare`] needs.
+/// Returns the requests whose replies [`compare`] needs. The first requests look up the chains that store
+/// `acceptPublishedPorts`, and ufw's two chains. Then, for each family, come `FORWARD` and the subnets' chains.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let requests = by_family(accepts).flat_map(|(family, family_accepts)| {
         let chains = std::iter::once(FORWARD).chain(family_accepts.into_iter().map(|accept| accept.chain.as_str()));
@@ -121,6 +126,7 @@ fn find_differences(
         let problem = match uses {
             0 => "is missing",
             1..USES => "has lost rules",
+            // A higher count may come from a rule by which versions before 0.3.0 accept new connections in this chain.
             _ if uses == USES || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };
@@ -189,6 +195,7 @@ pub(crate) fn create_in_legacy(
     })
 }
 
+/// Plans to create the missing accept rules. Plans to delete the rules instead if `forbiddenTables` lists the table.
 fn create_missing(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],

@@ -107,6 +107,7 @@ impl Forward {
             // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
+            // The use count is the number of the chain's rules plus the jumps to the chain.
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
                 correction.differences.push(format!("{subject} is missing or differs"));
@@ -159,9 +160,12 @@ impl Forward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
+            // A chain from 0.3.0 already opens all ports except the ones that ufw allows only from certain sources. A
+            // second chain would open those ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
-            // COMPAT(0.3.0): ports that are open stay open until `cnm upgrade` has chosen the host's setting.
+            // COMPAT(0.3.0): without `acceptPublishedPorts`, ufw decides. But ports that 0.3.0 has opened stay open
+            // until `cnm upgrade` has chosen the host's setting.
             None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
             None => true,
         })

@@ -139,6 +139,7 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
             differences.push(format!("chain {name} of {table} {difference}"));
             deletions.extend(existing.iter().map(|index| Step::DeleteRule(*table, name.clone(), all[*index].handle)));
             if default.refuses {
+                // All rules are inserted at the same position, so insert them in reverse order.
                 additions.extend(wanted.into_iter().rev().map(|rule| match all[..default.start].last() {
                     Some(previous) => Step::AddRuleAfter(*table, name.clone(), previous.handle, rule),
                     None => Step::InsertRule(*table, name.clone(), rule),

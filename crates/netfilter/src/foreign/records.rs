@@ -101,6 +101,7 @@ pub(crate) fn with_settings_from_replies(
     let mut complete = incomplete.to_vec();
     for accept in &mut complete {
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
+        // If chains for both values exist, `min` lets `false` win.
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
             // These rules are for the ingress address range, but the chain that stores `acceptPublishedPorts` is named
@@ -143,6 +144,8 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
 
+/// Returns the record for a container's address. The record covers the whole subnet if the network's endpoints share
+/// their accept rules, and otherwise only the address.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
     let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED } else { OUTBOUND });
@@ -164,13 +167,15 @@ pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     policy.into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
 }
 
-/// Returns the element of [`OWNERS`] for an endpoint.
+/// Returns an endpoint's element in the set `firewall_owners`. The element tells DEL that the endpoint itself owns
+/// chains, and not only its network.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
 }
 
-/// Returns the element of [`ZONED`] for a zone member. `handle` is the handle of firewalld's table.
+/// Returns the element of `firewalld_subnets` that says that cnm has added a subnet or interface to a firewalld zone.
+/// `handle` is the handle of firewalld's table. A reload changes the handle, and so invalidates the element.
 pub(crate) fn zoned_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
     Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&member.name())).done()))

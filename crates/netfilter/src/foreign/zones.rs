@@ -7,6 +7,10 @@
 //! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` (`ZONED`) has an element for
 //! each member that cnm has added. Removal takes two steps, so that it survives SIGKILL. First, the transaction that
 //! deletes the network's rules marks the element as "leaving". Then cnm calls firewalld, and deletes the element.
+//!
+//! An element's key is the handle of firewalld's nftables table (4 bytes), followed by a hash of the member. A reload
+//! makes firewalld forget the members, and changes the handle. So the next ADD finds no element, and adds the member
+//! again.
 
 use std::collections::BTreeSet;
 
@@ -97,6 +101,7 @@ impl HostFirewall {
     /// Adds the subnets and interfaces that the last `install` needs to their firewalld zone, unless cnm has already
     /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
+        // If `compare_zone` has found a member missing from its zone, do not trust the set elements.
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
@@ -177,6 +182,8 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
+        // Replace an element that `nft -f` has restored: it lacks the writer mark, cnm's private user data. If the
+        // member is needed, also delete its "leaving" elements, which cancels the pending removals.
         let is_loaded = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_loaded(other));
         elements.retain(|other| is_loaded(other) || is_needed && Leaving::parse(other).is_some());

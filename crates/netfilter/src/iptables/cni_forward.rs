@@ -1,7 +1,8 @@
 //! The iptables backend of the plugin `firewall`, with the same rules as the reference plugin.
 //!
-//! These rules do not name their attachment. So cnm adds the chain `CNM-FORWARD`, which no packet passes. It has one
-//! rule per address with the owner as its comment, by which DEL and GC find the other rules.
+//! The reference plugin's rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD`, which
+//! no packet passes. It has one rule (a record) per address, whose comment identifies the attachment (the owner). DEL
+//! and GC read the addresses from the records, and then find the other rules by address.
 
 use std::collections::HashSet;
 
@@ -158,6 +159,7 @@ impl FamilyForwarding<'_> {
             }
         }
 
+        // Only an attachment that already has a record can have rules from an older version.
         let outdated = if is_known { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.correct_inbound(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
@@ -310,6 +312,7 @@ pub(crate) fn find(
     known: &[&Forwarding],
 ) -> Result<Vec<Program>, KernelError> {
     let exists = |at: usize| replies.get(at).is_some_and(Reply::exists);
+    // `replies` has the order of `REQUESTS`: 0 and 1 are `CNM-FORWARD`, 2 and 3 are `CNI-FORWARD`.
     let mut in_nft = [exists(0), exists(1)];
     let Some(nft) = nft else { return Ok(with_rules(in_nft, FILTER)) };
     for family in Family::BOTH {

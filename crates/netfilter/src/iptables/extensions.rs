@@ -1,5 +1,6 @@
-//! Matches and targets as structures of the kernel (`linux/netfilter/xt_*.h`). `iptables-nft` puts them into rules of
-//! nf_tables.
+//! Encodes and decodes iptables matches and targets as the kernel's C structures (`linux/netfilter/xt_*.h`).
+//! `iptables-nft` embeds these structures in nf_tables rules. The bare numbers in this file are the structures'
+//! revisions, sizes and field offsets; see `Extension::new`.
 
 use model::{Family, Protocol};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -70,7 +71,8 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     })
 }
 
-/// Returns a `conntrack` match (`XT_CONNTRACK_STATE`) for the bit mask `states`.
+/// Returns a `conntrack` match (`XT_CONNTRACK_STATE`) for the bit mask `states`. The two fields are `match_flags` and
+/// `state_mask` in `struct xt_conntrack_mtinfo3`.
 fn connection_state(states: u16) -> Extension {
     Extension::new("conntrack", 3, 168, &[(146, &1u16.to_ne_bytes()), (150, &states.to_ne_bytes())])
 }

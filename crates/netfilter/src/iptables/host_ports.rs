@@ -1,4 +1,4 @@
-//! Published ports with the rules of the reference plugin. Each container has a chain in the table `nat`:
+//! Publishes ports with the same iptables rules as the reference plugin. Each container has a chain in the table `nat`:
 //!
 //! ```text
 //! -A CNI-HOSTPORT-DNAT -p tcp -m comment --comment "dnat name: …" -m multiport --dports 8080 -j CNI-DN-6fa0…
@@ -211,12 +211,16 @@ impl<'a> Planner<'a> {
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
+            // Move the other networks' `-i <interface>` jumps back to the top, so that the new jump does not take their
+            // clients.
             let from_device = other_networks.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
             rules.extend(from_device.map(again));
         }
 
+        // Add jumps with `-i <interface>`, so that this network's clients reach the container's address in this
+        // network. Without a default route here, the container may get another network later.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several

@@ -1,4 +1,4 @@
-//! Masquerading with the rules of the reference plugins. Each container has a chain in the table `nat`:
+//! Masquerades with the same iptables rules as the reference plugins. Each container has a chain in the table `nat`:
 //!
 //! ```text
 //! -A POSTROUTING -s 10.1.2.3/32 -m comment --comment "name: \"web\" id: \"c0ffee\"" -j CNI-6fa081a84f4feb16e3c81d3f
@@ -6,8 +6,8 @@
 //! -A CNI-6fa081a84f4feb16e3c81d3f ! -d 224.0.0.0/4 -m comment --comment "…" -j MASQUERADE
 //! ```
 //!
-//! If a container has two interfaces in one network, they share the chain. With an outbound address, `SNAT --to-source`
-//! is in place of `MASQUERADE`.
+//! If a container has two interfaces in one network, they share the chain. If the network has a fixed source address
+//! for outgoing packets (`outbound`), `SNAT --to-source` replaces `MASQUERADE`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

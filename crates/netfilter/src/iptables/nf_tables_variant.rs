@@ -1,5 +1,5 @@
-//! Rules of iptables in nf_tables, as its nf_tables variant (`iptables-nft`) writes them: addresses and interfaces as
-//! expressions of nf_tables, other matches and targets as the kernel's structures of iptables (`nft_compat`).
+//! Translates iptables rules to and from nf_tables, in the encoding that `iptables-nft` uses. Addresses and interfaces
+//! become native nf_tables expressions. Other matches and targets keep their xtables structures (`nft_compat`).
 
 use std::net::IpAddr;
 
@@ -142,7 +142,9 @@ pub(crate) fn list_rules(
     })
 }
 
-/// Parses a rule expression by expression.
+/// Parses a rule expression by expression. nf_tables encodes a match as a load into a register, an optional mask, and a
+/// comparison. The parser remembers the load and the mask until the comparison follows. A method returns `None` for an
+/// expression that cnm does not understand, which then becomes `Match::Other`.
 #[derive(Debug)]
 struct Parser<'a> {
     family: Family,

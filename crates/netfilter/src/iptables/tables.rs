@@ -111,7 +111,8 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Whether packets may be dropped in a base chain: it has rules, or its policy is to drop.
+    /// Whether packets may be dropped in a base chain: it has rules, or its policy is to drop. Always true for
+    /// `Tables::Netlink`; only the code for `iptables-legacy` needs the answer.
     pub(crate) fn may_drop(&self, table: &str, name: &str) -> bool {
         let Self::Saved { chains, rules } = self else { return true };
         chains.iter().any(|chain| (chain.table, chain.name, chain.policy) == (table, name, "DROP"))
@@ -169,6 +170,7 @@ impl<'a> Tables<'a> {
             let is_here = |required: &&RequiredRule| required.table == table && required.chain == chain;
             let wanted: HashSet<Rule> =
                 required.iter().filter(is_here).map(|required| required.rule.without_comments()).collect();
+            // If all wanted rules are jumps, pass their targets to `list`, which then need not parse the other rules.
             let jumps: Option<Vec<&str>> = wanted.iter().map(Rule::jump).collect();
             let is_wanted = |rule: &Rule| wanted.contains(&rule.without_comments());
             let listed = self.list(table, Some(&chain), &jumps.unwrap_or_default(), &is_wanted)?;
@@ -312,6 +314,8 @@ impl<'a> Iptables<'a> {
                     plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| refused = Some(error.clone()))?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
+            // An error from `plan` itself (`refused`) is final. After any other error, try again with
+            // `iptables-restore`.
             if result.is_ok() || refused.is_some() {
                 return result;
             }

@@ -232,7 +232,8 @@ impl SharedChain {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] for the owner with this 8-byte hash.
+    /// Returns the element of [`CHAIN_OWNERS`] for the owner with this 8-byte hash. The element gets the writer mark:
+    /// private user data that distinguishes it from an element that `nft -f` has restored.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());

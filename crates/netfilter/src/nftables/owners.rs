@@ -35,6 +35,7 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
             chain_of(chain_owner).map_or_else(Default::default, |chain| (chain.device, chain.subnet));
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
     };
+    // The key of a `macspoofchk` element begins with the name of the bridge port.
     let of_port = |source: &Element| RuleOwner::of_comment(&source.comment, &netlink::read_text(&source.key), None);
 
     let mut owners = Vec::from_iter(nft.elements(&[&CHAIN_OWNERS, &OVERLAYS])?.iter().filter_map(of_chain));

@@ -30,7 +30,8 @@ pub(crate) struct PortMaps {
     pub(crate) ports: Set,
     /// Maps address, protocol and port of the host to address and port of the endpoint.
     pub(crate) host_ports: Set,
-    /// Like `ports`, for packets from one interface.
+    /// Like `ports`, for packets from one interface. If a container publishes a port on several networks, this map lets
+    /// the clients in a network reach the container's address in that network.
     pub(crate) interface_ports: Set,
     /// Like `host_ports`, for packets from one interface.
     pub(crate) interface_host_ports: Set,
@@ -156,6 +157,7 @@ fn redirect(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
     };
     let mut rules = lookups.map(rule).to_vec();
+    // Exempt loopback addresses only before the last look-up, because a port's hostIP may be such an address.
     rules.insert(3, keep_loopback(family));
     rules
 }
@@ -187,6 +189,8 @@ fn masquerade() -> Vec<Rule> {
 
         rules.push((redirected().lookup(&to, &maps(family).masqueraded), "masqAll"));
         rules.push((redirected().lookup(&from, hairpins), "from the container's own network"));
+        // A packet that is bridged after DNAT has no input interface here (index 0). The host's own packets have none
+        // either, so exclude local source addresses.
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((bridged.lookup(&to, hairpins), "the same with bridge-nf-call-iptables, which hides the interface"));
         if !family.is_v6() {

@@ -48,7 +48,7 @@ pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, Ker
     masquerading(nft, owner).map(|steps| !steps.is_empty())
 }
 
-/// Deletes the masquerading and the source address check of an attachment.
+/// Deletes an attachment's masquerading and `macspoofchk` rules.
 pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let id = format!("{}-{}", owner.container, owner.ifname);
     // The first chain jumps to the second.
@@ -66,8 +66,8 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     commit(nft, &steps)
 }
 
-/// Deletes the masquerading of `network`'s attachments that are not `valid`. The chains of the source address check do
-/// not name a network, so GC leaves them.
+/// Deletes the masquerading of `network`'s attachments that are not `valid`. GC leaves the `macspoofchk` chains,
+/// because they do not say which network they belong to.
 pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     let is_invalid = |tag: OwnerTag| tag.network == network && !valid.contains(&tag);

@@ -3,6 +3,9 @@
 //!
 //! A new firewall feature gets a module that describes its objects, and entries in [`BASES`], [`KINDS`] and
 //! [`Required::of`].
+//!
+//! A `Base` holds a feature's sets and base chains, which exist once per host. A `SharedChain` holds the rules for one
+//! bridge or subnet. An `Owner` is the attachment for which the plugin runs.
 
 use std::ptr;
 
@@ -164,6 +167,7 @@ impl Required {
         if !self.bases.iter().any(|other| ptr::eq(*other, base)) {
             self.bases.push(base);
         }
+        // Both variants of the forward filter define the chain `firewall-forward`, so keep only the complete variant.
         if self.bases.iter().any(|other| ptr::eq(*other, &forward_filter::BASE)) {
             self.bases.retain(|other| !ptr::eq(*other, &forward_filter::MINIMAL_BASE));
         }
@@ -223,6 +227,8 @@ impl Required {
         }
     }
 
+    /// Requires the `chains` of the plugin `firewall`. With a cnm driver (`forwarding.shared`), the network owns them.
+    /// Otherwise the endpoint owns them, and is listed in the set `firewall_owners`, so that its DEL searches for them.
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {

@@ -1,7 +1,7 @@
 //! The chains and sets that accept an overlay's VXLAN packets only from the overlay's hosts.
 //!
-//! A rule compares the VNI. The VNI cannot be part of a look-up key: nft(8) has no type for it, and versions before
-//! 1.0.6 abort on such a key.
+//! Each overlay has its own rule that matches its VNI. A single map look-up is impossible: nft(8) has no key type for a
+//! VNI, and versions before 1.0.6 abort on such a key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -100,6 +100,8 @@ impl Overlay {
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
         let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
         rules.push(to_this_host.comment("others would send frames into the overlay"));
+        // Also drop VXLAN packets that this host would forward to the overlay's other hosts, for example from a
+        // container. Masquerading would give them this host's address, which the other hosts trust.
         for (family, set) in [(Family::V4, hosts4), (Family::V6, hosts6)] {
             let to_host = Rule::default().family(family).lookup(&[Selector::daddr(family)], set);
             rules.push(

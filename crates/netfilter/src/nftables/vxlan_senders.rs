@@ -44,6 +44,7 @@ impl RequiredOverlay {
                 senders
             }
             VxlanSenders::Dynamic { control_plane, devices: names } => {
+                // Accept any sender on these interfaces until `set_hosts` lists the hosts and empties `devices`.
                 let senders = names.iter().flat_map(|name| [devices, underlays6].map(|set| interface(set, name)));
                 let registration = overlay.registration(dynamic_comment(network, *control_plane));
                 return Self { overlay, registration, senders: senders.collect() };
@@ -79,6 +80,7 @@ impl RequiredOverlay {
         let is_whole = uses > chain.rules.len();
 
         match &existing {
+            // The overlay still uses the rules of 0.1.0-beta. Leave them until `upgrade::overlays` replaces them.
             None if upgrade::overlays::has(nft, network)? => return Ok((snapshot.generation, Vec::new())),
             Some(existing) if existing.comment == registration.comment && is_whole => {
                 return Ok((snapshot.generation, steps));
@@ -103,6 +105,8 @@ impl RequiredOverlay {
     }
 }
 
+/// Returns the comment for an overlay whose hosts come from a control plane. The hash in it identifies the control
+/// plane instead of the senders.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, mark_of(control_plane))
 }
@@ -200,6 +204,7 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, JUMPS, &[wanted.overlay.jump()])?);
     }
+    // Missing rules are no fault while the overlay still uses the rules of 0.1.0-beta.
     if !differences.is_empty() && upgrade::overlays::has(nft, network)? {
         differences.clear();
     }

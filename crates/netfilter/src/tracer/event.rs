@@ -119,6 +119,7 @@ pub(super) fn parse(
     let action = parse_action(attributes)?;
 
     if table == own_table {
+        // The tracer's rules go to a chain `pass-N` or `stop-N`, where N is the index of the pattern.
         let Action::Jump(target) = action else { return None };
         let (verb, pattern) = target.split_once('-')?;
         let pattern = pattern.parse().ok()?;

@@ -125,7 +125,7 @@ pub(crate) enum Expression {
     /// Looks up the first register in a set. A verdict map applies its verdict; a data map loads its value into the
     /// first register.
     Lookup(&'static Set),
-    /// Replaces the key that begins in a register by its data in a map.
+    /// Looks up a key in a data map. The key begins in the given register, and the map's value overwrites it there.
     Map(&'static Set, u32),
     /// Ends the rule if a set has the key in the first register: `!= @<set>`.
     NotIn(&'static Set),

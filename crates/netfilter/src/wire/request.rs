@@ -37,6 +37,7 @@ impl Reply {
         *self != Self::Absent
     }
 
+    /// Returns the table's handle, or `None` if the reply is not a table.
     pub(crate) const fn table(&self) -> Option<u64> {
         if let Self::Table { handle, .. } = self { Some(*handle) } else { None }
     }
@@ -53,7 +54,8 @@ impl Reply {
 /// The kernel's replies to a batch of requests.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// The generation of nf_tables just before the first reply.
+    /// The generation of nf_tables just before the first reply. The kernel increases this counter with each
+    /// transaction.
     pub(crate) generation: u32,
     /// One reply for each request, in order.
     pub(crate) replies: Vec<Reply>,

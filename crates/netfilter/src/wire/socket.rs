@@ -324,7 +324,8 @@ impl Nft {
         self.list(MessageType::GetChain, table, |_| {}, each, what)
     }
 
-    /// Lists objects. `fill` adds attributes to the request.
+    /// Dumps objects. `fill` adds attributes to the request, `each` parses one reply, and `what` describes the objects
+    /// for an error message.
     fn list<T>(
         &mut self,
         kind: MessageType,

@@ -19,8 +19,8 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that have their own elements in [`CHAIN_OWNERS`]; usually only their network has elements there. DEL
-/// looks its endpoint up in this set first, and skips the slow search for such elements if the endpoint is absent.
+/// The endpoints that own shared chains themselves. Usually the map [`CHAIN_OWNERS`], which records who needs each
+/// chain, lists only networks. DEL skips the slow search of that map if its endpoint is not in this set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
@@ -76,6 +76,8 @@ fn rules() -> Vec<Rule> {
     ]
 }
 
+/// Returns the rules that drop packets with `ct state invalid` when they leave the masqueraded subnets. NAT skips such
+/// packets, so they would reveal the container's address.
 fn invalid_rules() -> Vec<Rule> {
     let rule = |family| {
         let leaving =
@@ -85,8 +87,9 @@ fn invalid_rules() -> Vec<Rule> {
     Family::BOTH.map(rule).into()
 }
 
-/// Returns the rules that clamp the MSS of outgoing connections. They test the link group first, because a look-up in
-/// the subnet ranges costs each connection 1 % more CPU time.
+/// Returns the rules that clamp the MSS of outgoing connections. The rules recognise cnm's interfaces by their link
+/// group. Only other interfaces need the look-up in the masqueraded subnets, which costs each connection 1 % more CPU
+/// time.
 fn syn_rules() -> Vec<Rule> {
     // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
     // `model::network_group` and `model::shared_group`.

@@ -1,4 +1,5 @@
-//! Docker's gateway modes: which connections from outside a network accepts ([`Intent::Inbound`](model::Intent)).
+//! Implements Docker's gateway modes, which limit the connections that enter a network from outside
+//! ([`Intent::Inbound`](model::Intent)).
 
 use model::{Family, Inbound};
 
@@ -55,6 +56,8 @@ pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[Stri
     Some(SharedChain::of_device(kind, device).with_arguments(arguments.iter().cloned()))
 }
 
+/// Returns the rules of the mode `nat`, with exceptions for the trusted interfaces (`chain.arguments`) before the final
+/// drop rule.
 fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     let from = |interface: &String| {
         published_ports(family).map(|rule| {

@@ -102,7 +102,7 @@ fn elements(chain: &SharedChain) -> Vec<Element> {
     jump.into_iter().chain(filter_element(chain)).collect()
 }
 
-/// Returns the element that adds a chain's subnet to [`forward_filter`].
+/// Returns the set element that makes [`forward_filter`] drop invalid packets and clamp the MSS for the chain's subnet.
 pub(crate) fn filter_element(chain: &SharedChain) -> Option<Element> {
     let subnet = chain.subnet?;
     Some(range(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))

@@ -1,4 +1,4 @@
-//! Overlays between which the host does not forward packets ([`Intent::SeparateOverlays`](model::Intent)).
+//! Keeps the host from forwarding packets between overlays ([`Intent::SeparateOverlays`](model::Intent)).
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};

@@ -1,4 +1,4 @@
-//! The chains that load-balance the connections to an ingress port.
+//! Builds the chains that load-balance the connections to an ingress port: a port that all hosts of an overlay publish.
 //!
 //! A chain has one DNAT rule per family, which lists the containers. A hash of the client's address and port selects a
 //! container. So a connection keeps its container even after `conntrack --flush`.
@@ -84,6 +84,8 @@ impl PortChain<'_> {
         self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
     }
 
+    /// Whether `next` can share this chain: it has the following host port and the same containers. `TARGET_PORTS`
+    /// holds only one container port per host port, so all containers must use the same port.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.protocol == next.protocol
             && self.ports.end().checked_add(1) == Some(*next.ports.start())

@@ -52,6 +52,8 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
     chains: || {
         let chain = |name, point| {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
+            // The chain `CONDITIONAL` has the rule that looks up ingress ports. The conntrack label `TO_HOST` tells the
+            // hairpin NAT rules that the client has connected to an address of the host.
             let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
             Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
@@ -72,7 +74,7 @@ const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
 }
 
 /// Drops the TCP reset by which a container refuses a connection to one of the [`RETRY_PORTS`]. The client repeats its
-/// SYN after a second. By then, the agent knows that the container does not listen.
+/// SYN after a second. By then, `overlay-agent` knows that the container does not listen.
 ///
 /// Only the first reset is dropped, so that clients do not hang while the agent is stopped. The rule runs after
 /// conntrack has seen the reset and forgotten the connection, so the next SYN selects a container again.

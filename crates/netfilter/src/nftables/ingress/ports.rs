@@ -1,7 +1,9 @@
 //! Writes the ports that this host publishes for the containers of all hosts.
 //!
-//! `overlay-agent` derives these rules from the cluster's state, so a layout upgrade leaves them alone. Thousands of
-//! ports need many transactions. The rules work after each transaction, even if the agent is then killed.
+//! `overlay-agent` derives these rules from the cluster's state, so an upgrade of cnm's tables need not convert them.
+//! Thousands of ports need many transactions. The rules work after each transaction, even if the agent is then killed.
+//!
+//! A container on another host appears here with its ingress address: the alias by which this host reaches it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -110,6 +112,7 @@ fn plan_chains(
     let mut changes = Vec::new();
     let mut sets = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
+        // `uses` counts the chain's rules plus the jumps to the chain.
         let has_rules = reply.chain().is_some_and(|state| state.uses > jumps.before(name));
         let mut change = Change::new();
         if !has_rules || known.get(name) != Some(chain) {
@@ -188,9 +191,11 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
             elements
                 .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
         }
+        // A port with a local container must be redirected before Docker's own DNAT rule sees the connection.
         if port.reachable().any(|target| !is_ingress_address(target.ip())) {
             elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
         }
+        // At these ports, a container's first TCP reset is dropped, so that the client can reach another container.
         if port.retries && protocol == Protocol::Tcp {
             elements.push(Element { key: number.to_be_bytes().into(), ..Element::new(&RETRY_PORTS, Key::default()) });
         }

@@ -165,7 +165,8 @@ impl Entry {
         *self == Self { has_default_route: self.has_default_route, ..other.clone() }
     }
 
-    /// Whether two different containers compete for the same host port. Ports with conditions never conflict.
+    /// Whether two different containers compete for the same host port. Ports with conditions never conflict. Neither
+    /// do ingress ports of the same overlay, which are load-balanced.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.host_port == other.host_port
             && (self.host.is_none() || other.host.is_none() || self.host == other.host)

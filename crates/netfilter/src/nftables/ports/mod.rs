@@ -42,8 +42,8 @@ fn base() -> Required {
     Required::of_bases(&[&BASE])
 }
 
-/// Returns the elements of `publishers` for the given port ranges of an attachment. `first` is the number of the first
-/// range.
+/// Returns the elements of `publishers` for the given port ranges of an attachment. `first` is the index of the first
+/// range in the attachment's list.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first..).map(move |(range, index)| range.element(tag, index))
 }
@@ -93,6 +93,7 @@ pub(crate) fn install(
                 replace_holder(holders, &tag, &wanted[port], may_wait)?;
             }
 
+            // Append the ports that `publishers` does not list yet to the attachment's ranges.
             let new = PortRange::cover(chunk.iter().copied().filter(|port| !listed.contains(port)));
             let end = first + registry.ranges.len();
             new_count = end + new.len();
@@ -113,7 +114,8 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Replaces the attachment's entries for one host port.
+/// Replaces the entries of the attachment `tag` in `holders` by `wanted`. `holders` lists one host port's entries in
+/// order of precedence.
 fn replace_holder(
     holders: &mut Vec<Entry>,
     tag: &OwnerTag,
@@ -189,6 +191,7 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
     // remaining ranges after a crash.
     while !ranges.is_empty() {
         let mut count = 0;
+        // Take as many ranges as fit into one transaction, but at least one.
         let fitting = ranges.iter().rev().take_while(|range| {
             count += range.ports().count();
             count <= PORTS_PER_TRANSACTION

@@ -26,6 +26,7 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
 /// The kernel's current records for one attachment and a list of host ports.
 pub(super) struct Registry {
+    /// Which of the required chains exist, and the ruleset's generation at the time of reading.
     pub(super) snapshot: Snapshot,
     /// The attachment's port ranges, starting at the requested index.
     pub(super) ranges: Vec<PortRange>,
@@ -92,7 +93,7 @@ fn read_slots(
     }
 }
 
-/// Asks for elements by their keys.
+/// Looks up elements in the kernel by their keys. Returns `None` for each missing element.
 pub(super) fn ask<'a>(
     nft: &mut Nft,
     elements: impl Iterator<Item = &'a Element>,

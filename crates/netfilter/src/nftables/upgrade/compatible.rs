@@ -1,5 +1,5 @@
-//! Upgrades the layouts 2 (0.1.0) and 3 (0.2.0). All names and elements stay. Some base chains get new rules, and
-//! masqueraded subnets are added to the forward filter.
+//! Upgrades cnm's tables from the layout versions 2 (release 0.1.0) and 3 (0.2.0). All names and elements stay. Some
+//! base chains get new rules. The masqueraded subnets are added to the sets that the chain `firewall-forward` uses.
 
 use model::KernelError;
 
@@ -33,6 +33,7 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     }
 
     let mut steps = Vec::from_iter(create_version(table));
+    // The current layout drops forged loopback addresses in other chains.
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
     }

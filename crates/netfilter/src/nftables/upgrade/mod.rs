@@ -2,6 +2,9 @@
 //!
 //! Objects in the kernel stay when the binary is replaced, and connections depend on them. So an upgrade is one
 //! transaction. From layout 1, it replaces all chains and sets, except the sets of published ports.
+//!
+//! A layout is a version of the tables' chains, sets and rules. A table states its layout by an empty version chain,
+//! such as `layout-4`. A shared chain holds the rules for one bridge or subnet, and can be rebuilt from its name.
 
 mod compatible;
 pub(crate) mod overlays;
@@ -115,6 +118,7 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
     let Ok((_, view)) = Nft::open(&[Request::Table(INET)]) else { return false };
+    // Since 0.4.0, the comment ends with "made by cnm 0.4.0 or newer". `cnm upgrade` creates the file `UPGRADE_STAMP`.
     let is_old = matches!(&view.replies[0], Reply::Table { comment, .. } if comment.ends_with("made by cnm"));
     is_old && !Path::new(UPGRADE_STAMP).exists()
 }
@@ -161,8 +165,11 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 /// The plan for replacing a table's content: the old objects to delete, and the new objects to create.
 #[derive(Default)]
 struct Upgrade {
+    /// Whether the table has the current version chain.
     has_version: bool,
+    /// Whether the table has the version chain of layout 2 or 3.
     has_compatible_version: bool,
+    /// Whether a chain still has its name from layout 1.
     has_layout_1_names: bool,
     /// The names of the chains to delete.
     old_chains: Vec<String>,
@@ -170,6 +177,7 @@ struct Upgrade {
     old_sets: Vec<String>,
     /// The objects to create. `new.elements` omits the elements that are derived from the shared chains.
     new: Required,
+    /// The overlays whose VXLAN filter chains stay, but get new rules.
     overlays: Vec<Overlay>,
 }
 
@@ -219,6 +227,7 @@ impl Upgrade {
                 if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == stored {
                     continue;
                 }
+                // Do not copy a verdict map: `plan` derives its elements from the shared chains.
                 if set.value != Value::Verdict {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
@@ -259,6 +268,7 @@ impl Upgrade {
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
+            // The first 8 bytes of the key are the owner's hash.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
             // Copy `has_writer_mark` instead of setting it. The old element may have been restored from a saved

@@ -52,6 +52,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
+        // The comment of an overlay's element contains a hash of its control plane's name.
         let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
         let exists = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
@@ -76,6 +77,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
             steps.push(Step::AddElement(overlay.registration(comment)));
         }
 
+        // Create the old chain if it is missing, so that its deletion cannot fail.
         steps.push(Step::EnsureChain(INET, CHAIN.into()));
         steps.push(Step::FlushChain(INET, CHAIN.into()));
         steps.push(Step::DeleteChain(INET, CHAIN.into()));
