@@ -55,6 +55,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     loop {
         match Agent::start(&mut process, &mut state, address, is_behind_nat).await?.run().await? {
             Exit::Terminated => return Ok(()),
+            // Restart with the same underlay address, but advertise the WireGuard address to the other hosts.
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
                 // Remember the old address, so that `cnm overlay` can warn about the change. No warning is needed if
@@ -99,7 +100,8 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
 }
 
 /// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, status requests get `reason` as a problem. Other
-/// requests get no response, so ADD falls back to the agent's state files.
+/// requests get no response, so ADD falls back to the agent's state files. The agent only remembers which of their
+/// networks have the option `ingress`.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {

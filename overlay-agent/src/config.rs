@@ -38,7 +38,7 @@ const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this f
 pub struct Config {
     /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
     pub seeds: Vec<String>,
-    /// One message for each malformed seed. The agent runs without these seeds, but `--check` fails.
+    /// One message for each malformed seed. The agent only logs these messages, but `overlay-agent --check` fails.
     pub(crate) mistakes: Vec<String>,
     /// The keys in base64, as the file has them. Join tokens contain them in this form.
     pub(crate) encoded_keys: Vec<String>,
@@ -86,6 +86,7 @@ impl Strings {
             Some(Self::List(strings)) => strings,
             None => Vec::new(),
         };
+        // U+200B is the zero-width space, which pasted text may contain, and which `is_whitespace` does not match.
         let is_separator = |character: char| character.is_whitespace() || ",;\u{200b}".contains(character);
         let values = strings.iter().flat_map(|string| string.split(is_separator));
         values.filter(|value| !value.is_empty()).map(str::to_owned).collect()
@@ -159,6 +160,7 @@ impl Config {
                 Err(reason) => {
                     let seed = hide_keys(&seed);
                     mistakes.push(format!("seed {seed:?} {reason}"));
+                    // Keep the malformed seed, so that `cnm overlay` reports that it cannot be resolved.
                     seeds.push(seed);
                 }
             }

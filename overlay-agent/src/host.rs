@@ -1,8 +1,9 @@
-//! What identifies a host: its id and its addresses.
+//! Defines a host's id and addresses. In this module, "tunnel address" means the host's IPv6 address on its WireGuard
+//! device.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-/// A number that a host chooses once, and keeps when its address changes.
+/// The random id that a host chooses once, and keeps when its address changes.
 pub type HostId = u64;
 
 /// The first half of all WireGuard addresses: a /64 of the unique local addresses (RFC 4193), the same in all clusters.
@@ -36,7 +37,8 @@ impl From<SocketAddr> for OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// Returns the address by which the other agents know this agent.
+    /// Returns the address by which the other agents know this agent. Behind NAT, that is the WireGuard address,
+    /// because the underlay address is unreachable.
     pub(crate) fn advertised(&self) -> SocketAddr {
         match self.tunnel {
             Some(tunnel) if self.is_behind_nat => SocketAddr::new(tunnel, self.outside.port()),

@@ -24,16 +24,21 @@ use crate::upgrade;
 /// in the DNS entries of that host's containers, so each change rewrites those entries.
 const JITTER: Duration = Duration::from_micros(500);
 
-/// Access to the DNS server's files, as a trait that the simulation can replace. [`Directory`] documents the methods.
+/// Access to the DNS server's files, as a trait that the simulation can replace.
 pub(crate) trait NameFiles {
+    /// Returns the DNS names of a network's local containers, by address.
     fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
+    /// Replaces a network's remote containers with `entries`. A host's existing entries stay if `keeps` returns true
+    /// for its tunnel address.
     fn set_remote(
         &self,
         network: &str,
         entries: &[RemoteEntry],
         keeps: &dyn Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError>;
+    /// Removes the remote containers `old` from a network, and adds the remote containers `new`.
     fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError>;
+    /// Removes the remote containers of all networks that are not in `networks`.
     fn remove_remote_except(&self, networks: &[&str]) -> Result<(), KernelError>;
 }
 

@@ -78,6 +78,7 @@ impl Notifications {
                 () = sleep_until(deadline) => break,
                 // After an error, return what has arrived. If the error lasts, the next call reports it.
                 received = self.receive() => if received.is_err() { break },
+                // This branch is polled last, so an urgent batch still includes the datagrams that are already queued.
                 () = std::future::ready(()), if is_urgent => break,
             }
         }

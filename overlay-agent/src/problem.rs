@@ -3,12 +3,13 @@
 use agent_protocol::Vni;
 pub(crate) use problem::Problem;
 
-/// Creates a problem with a host that concerns no single network.
+/// Creates a problem that concerns `host` as a whole, and no single network.
 pub(crate) fn host_problem(host: &str, msg: impl Into<String>, details: impl Into<String>) -> Problem {
     Problem { host: Some(host.to_owned()), ..Problem::error(msg, details) }
 }
 
-/// Creates a problem with a host in a network.
+/// Creates a problem that concerns `host` in one network. The message is `what`, prefixed with the network's name and
+/// VNI.
 pub(crate) fn network_problem(vni: Vni, network: &str, host: &str, what: &str, details: impl Into<String>) -> Problem {
     Problem { vni: Some(vni), ..host_problem(host, format!("network {network} (VNI {vni}): {what}"), details) }
 }

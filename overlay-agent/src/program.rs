@@ -50,7 +50,6 @@ struct Arguments {
 ///
 /// The runtime has a worker thread besides the main thread, so that heartbeats are still sent while the main loop
 /// blocks on the kernel or on a lock.
-// The agent's main loop sometimes waits for the kernel or for a lock. The second thread still sends heartbeats then.
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 pub async fn main() -> ExitCode {
     if std::env::args_os().any(|word| token::is_secret(&word.to_string_lossy())) {
@@ -70,6 +69,7 @@ pub async fn main() -> ExitCode {
     let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
     format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
 
+    // When an upgrade replaces the agent's binary on disk, this process executes the new binary.
     let (notify, upgrade) = oneshot::channel();
     watch_binary(move |binary| drop(notify.send(binary)));
     let ended = tokio::select! {

@@ -134,7 +134,7 @@ impl OverlayDefinition {
     }
 
     /// Whether containers are cut off from other networks. Returns `None` if the defining host does not report this
-    /// setting.
+    /// setting. Versions before 0.3.0 omit the field `internal`, so the flags in `creator` are the fallback.
     #[must_use]
     pub const fn is_internal(&self) -> Option<bool> {
         match (self.internal, &self.creator) {

@@ -2,7 +2,7 @@
 //! `cnm`. A request is one line of JSON, and so is its response.
 //!
 //! The plugin does not use these types: it parses the few keys that it needs itself. One of the plugin's tests checks
-//! that both agree.
+//! that the plugin's JSON matches these types.
 //!
 //! A host subnet is the range of an overlay's subnet from which one host assigns addresses. A host reserves ("claims")
 //! its host subnets by announcing them to the other hosts.
@@ -150,8 +150,8 @@ pub enum Request {
     Leave {},
 }
 
-/// The payload of `Request::Check`: a network as the plugin's configuration on this host defines it. The agent checks
-/// it for conflicts with other hosts.
+/// The payload of `Request::Check`, which is not CNI's CHECK command. It describes a network as the plugin's
+/// configuration on this host defines it. The agent checks it for conflicts with other hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
@@ -210,7 +210,8 @@ pub enum LocalSource {
     Default,
     /// The address belongs to the interface to which the VXLAN device is bound.
     Interface,
-    /// The configuration sets the address, so the agent must never replace it.
+    /// The configuration sets the address. The agent never replaces it, whereas it replaces other tunnel addresses when
+    /// the host loses them.
     Fixed,
 }
 
@@ -247,9 +248,10 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The version of the nftables layout that the agent expects when it writes the sets of allowed VXLAN senders.
+        /// The version of the names and types of the nftables sets in which the agent lists the allowed VXLAN senders.
+        /// The plugin compares it with its own version, to detect an outdated agent.
         firewall_layout: u32,
-        /// This host's subnets, if the request asks for them.
+        /// The host subnets that this host uses in the network. `None` if it has none.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
         host_subnets: Option<HostSubnets>,
     },
@@ -280,7 +282,8 @@ pub enum Response {
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {
-        /// The tunnel address. `None`: use the default route's source address, as other hosts do.
+        /// The tunnel address. `None` tells the plugin to use the default route's source address, because other hosts
+        /// may have chosen their tunnel addresses in that way.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

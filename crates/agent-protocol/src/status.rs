@@ -25,7 +25,8 @@ pub struct Status {
     pub address: Option<SocketAddr>,
     /// The host subnets of this host.
     pub subnets: BTreeSet<IpNet>,
-    /// The version of the nftables layout that the agent expects when it writes the sets of allowed VXLAN senders.
+    /// The version of the names and types of the nftables sets in which the agent lists the allowed VXLAN senders.
+    /// `cnm` compares it with its own version, to detect an agent that still runs from before an upgrade.
     // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -51,19 +52,18 @@ pub struct Host {
     pub name: String,
     /// The UDP address of the host's agent.
     pub address: SocketAddr,
-    /// Whether a heartbeat of the host's agent has arrived recently.
+    /// Whether a heartbeat of the host's agent has arrived in the last five seconds. A host that is neither `alive` nor
+    /// `down` still answers pings: probably only its agent has stopped, so its containers stay connected.
     pub alive: bool,
-    /// Whether the host is down: it sends no heartbeats and answers no pings. The agent then deletes the FDB and
-    /// neighbour entries for the host's containers. The status lists such a host for a day, or as long as host subnets
-    /// are reserved for it.
+    /// Whether the host is down: it sends no heartbeats and either answers no pings or has no valid cluster key. The
+    /// local agent then deletes the FDB and neighbour entries for the host's containers. The status lists such a host
+    /// for a day, or as long as host subnets are reserved for it.
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
     ///
     /// COMPAT(0.1.0): the field is missing if this host runs 0.1.0-beta, or if this host runs 0.1.0 and the other host
     /// runs 0.1.0-beta.
-    // COMPAT(0.1.0): an agent of 0.1.0-beta never reports the field, and one of 0.1.0 lacks it for hosts with
-    // 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
@@ -77,14 +77,15 @@ pub struct Host {
     /// The host's tunnel address in each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
-    /// The networks in which the host had no container when its last heartbeat arrived.
+    /// The networks in which the host had no container when its last heartbeat arrived. `cnm status` only warns about
+    /// an unreachable host if the host was idle in all common networks.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub idle_networks: BTreeSet<Vni>,
     /// The host subnets that the host uses, in all networks.
     #[serde(default)]
     pub subnets: BTreeSet<IpNet>,
-    /// The results of [`Request::Examine`](crate::Request::Examine). Empty if the host's agent cannot take part in the
-    /// test.
+    /// The results of testing the host's VXLAN ports. Empty unless the request was `Request::Examine`, and the host
+    /// runs an agent of version 0.2.0 or later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<TestedPort>,
 }

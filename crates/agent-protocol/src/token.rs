@@ -23,7 +23,7 @@ pub struct Token {
     pub port: u16,
     /// The addresses of the cluster's hosts that the new host contacts first.
     pub seeds: Vec<IpAddr>,
-    /// The keys in base64. Empty with `insecure = true`.
+    /// The cluster's secret keys in base64. Empty if the agents' configuration has `insecure = true`.
     pub keys: Vec<String>,
 }
 
@@ -39,8 +39,8 @@ impl fmt::Display for Token {
 impl FromStr for Token {
     type Err = &'static str;
 
-    /// Parses a token as people paste it: a command before it, quotes and line breaks are ignored. Errors never contain
-    /// the key.
+    /// Parses a token as people paste it: the parser ignores quotes, line breaks, and a leading command such as
+    /// `cnm cluster join`. Errors never contain the key.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let start = text.find(PREFIX).ok_or("it does not begin with cnm1")?;
         let text: String = text[start..].chars().filter(|c| c.is_ascii_graphic() && !"'\"`\\".contains(*c)).collect();

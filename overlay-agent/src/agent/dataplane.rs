@@ -21,6 +21,7 @@ pub(super) struct Dataplane {
     pub(super) ingress: Box<dyn RoutingMesh>,
     /// This host's networks, as they were last advertised to the cluster.
     pub(super) local: LocalNetworks,
+    /// The round-trip times to the other hosts, by which the container DNS lists the nearest containers first.
     pub(super) round_trips: RoundTrips,
     /// One error message for each change that has failed since the last full update.
     pub(super) failures: BTreeSet<String>,
@@ -83,8 +84,8 @@ impl Dataplane {
         self.ingress.drain(links, &self.local, &self.kernel)
     }
 
-    /// Keeps the open ingress connections to an unreachable host, so that they continue if it returns soon. Call this
-    /// before the cluster forgets the host.
+    /// Keeps the open ingress connections to the unreachable host whose agent has the address `agent`, so that they
+    /// continue if the host returns soon. Call this before the cluster forgets the host.
     pub(super) fn keep_connections(&mut self, agent: SocketAddr, cluster: &Cluster) {
         let Some(host) = cluster.members().others().find(|host| host.address == agent) else { return };
         for vni in cluster.ingress_networks().into_keys() {
@@ -114,6 +115,7 @@ impl Dataplane {
 
     /// Updates the kernel's entries and the DNS names for all remote containers. Returns the networks of this host.
     fn write_all_remote(&mut self, cluster: &mut Cluster) -> Result<LocalNetworks, KernelError> {
+        // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
@@ -155,8 +157,8 @@ impl Dataplane {
         }
     }
 
-    /// Writes the firewall rules that another program has deleted, and the ingress rules that were deferred at the
-    /// start.
+    /// Refills the firewall's sets of allowed VXLAN senders if the ruleset has changed. Also writes the ingress rules
+    /// if they were deferred at the agent's start.
     pub(super) fn restore_firewall(&mut self, cluster: &Cluster) {
         self.failures.extend(self.kernel.restore_senders());
         if self.is_ingress_deferred {

@@ -21,7 +21,8 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Opens the WireGuard device. If that is not possible, encrypted networks are refused with the reason.
+    /// Opens the WireGuard device. If that is not possible, encrypted networks are refused with the reason. `outside`
+    /// is this host's underlay address with the agent's UDP port.
     pub(crate) fn open(config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Self {
         let tunnels = if config.preshared_keys.is_empty() {
             Err("overlay-agent has no key (`insecure = true`)".into())

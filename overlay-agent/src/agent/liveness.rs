@@ -42,8 +42,9 @@ impl Liveness {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
-                // Ping the host's WireGuard address and its gateways in the overlays: its underlay address may
-                // have changed or be behind NAT, and a firewall may pass only the UDP ports.
+                // If the underlay address does not answer, also ping the host's WireGuard address and its gateways in
+                // the overlays. The underlay address may have changed or be behind NAT, and a firewall may pass only
+                // the UDP ports.
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
@@ -51,6 +52,7 @@ impl Liveness {
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
                     let has_answered = answers.await;
+                    // The host stays in `pinged` until this task ends, so sleeping here delays the next ping.
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }

@@ -38,7 +38,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often the ingress ports of this host's containers are probed.
+/// How often the agent checks whether this host's containers listen on their ingress ports.
 const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `cnm overlay` reports that the address of this host has changed.
 const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
@@ -76,7 +76,9 @@ pub(super) struct Agent<'a> {
     notifications: Notifications,
     encryption: Encryption,
     probe_sockets: Arc<dyn ProbeSockets>,
+    /// The pings that decide whether a host without heartbeats is down.
     liveness: Liveness,
+    /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
     /// The last accepted [`Check`], kept to reserve this host's address ranges (host subnets) for a new network.
     ///
@@ -157,6 +159,7 @@ impl<'a> Agent<'a> {
         }
     }
 
+    /// Saves the state, replaces the tunnel addresses that the host has lost, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.outside.ip();
@@ -166,6 +169,7 @@ impl<'a> Agent<'a> {
         Ok(Work::Everything)
     }
 
+    /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
         if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
@@ -184,6 +188,7 @@ impl<'a> Agent<'a> {
         if self.claim_existing_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
+    /// Handles the result of pinging a host without heartbeats. If the host is down, forgets its containers.
     fn on_probe(&mut self, probe: &Probe) -> Work {
         if !probe.finds_host_down(self.cluster.members()) {
             return Work::Nothing;
@@ -243,7 +248,8 @@ impl<'a> Agent<'a> {
         Ok(None)
     }
 
-    /// Reads this host's networks, and updates everything that depends on them.
+    /// Reads this host's networks, and updates everything that depends on them. `received` has the netlink
+    /// notifications that caused the update; `None` forces a full update.
     async fn update(&mut self, received: Option<&Received>) -> anyhow::Result<Option<Exit>> {
         let address = self.encryption.addresses.outside.ip();
         let seeds = self.cluster.members().seed_addresses();

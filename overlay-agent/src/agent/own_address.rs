@@ -42,6 +42,7 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
 /// Returns the new address of this host if it differs from `current`, for example because a VPN has come up or DHCP has
 /// assigned another address.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
+    // `seeds` has the resolved addresses of `config.seeds`. Until a name is resolved, the route to use is unknown.
     let is_resolving = seeds.is_empty() && !config.seeds.is_empty();
     if config.address.is_some() || is_resolving {
         return None;

@@ -40,11 +40,12 @@ pub(super) struct Process {
     pub(super) names_changed: Arc<Notify>,
     /// The address that this host had before, and when it changed.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
+    /// The original source addresses of VXLAN devices, which the agent has replaced because the host lost them.
     pub(super) tunnel_addresses: TunnelAddresses,
 }
 
 impl Process {
-    /// Reads the configuration, and opens the socket and the port of the metrics.
+    /// Reads the configuration, opens the Unix socket, and starts the metrics server if one is configured.
     pub(super) async fn start(
         machine: Box<dyn Machine>,
         config_path: &Path,

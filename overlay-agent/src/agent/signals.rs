@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 /// The queue of received signals.
 pub struct Signals(pub(crate) mpsc::UnboundedReceiver<Signal>);
 
-/// A signal, named after what it asks for.
+/// The action that a received signal triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     /// SIGHUP: read the configuration again.

@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `id` | the number that identifies this host, even if its address changes |
+//! | `id` | this host's id, which stays the same when its address changes |
 //! | `hosts.json` | the other hosts of the cluster |
 //! | `networks.json` | the catalog: the subnets and options of each network in the cluster |
 //! | `seeds.json` | the seeds (configured hosts to contact first) that are known to have been cluster members |
@@ -74,14 +74,17 @@ enum StateFile {
     Claim(Vni),
 }
 
+/// Where a file's content is kept while it cannot be written to the state directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Location {
     Fallback,
     Memory,
 }
 
+/// The content of a file `VNI.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
+    /// The claim itself, which a restarted agent advertises again.
     own: OwnClaim,
     /// The address ranges and gateways that ADD uses while the agent is not running. `None` until the reservation of a
     /// range has taken effect.
@@ -211,6 +214,7 @@ impl StateDirectory {
     /// Writes the files that the state directory lacks, because earlier writes have failed or the directory was
     /// deleted.
     pub(crate) fn retry(&mut self) {
+        // The agent never deletes the file `id`. If it is missing, the whole directory was deleted.
         if self.is_lost(StateFile::Id) {
             let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
             claims
@@ -225,6 +229,7 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
+            // If the fallback copy exists and the write error is already reported, try only the state directory.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {

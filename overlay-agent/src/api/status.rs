@@ -55,7 +55,8 @@ fn listed(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint 
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
-/// Returns the other members, then the hosts that are down.
+/// Returns the other members, then the hosts that are down. A member without heartbeats is not `alive`. It is `down`
+/// only if it also ignores pings or has no valid cluster key.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.record.name.clone(),
@@ -92,6 +93,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
 /// common.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
+    // A network is encrypted if its VTEP is a WireGuard address, which `is_tunnel_address` tests.
     let each =
         common.map(|(_, network)| if is_tunnel_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
     each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })

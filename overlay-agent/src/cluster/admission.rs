@@ -64,6 +64,8 @@ pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Du
         for host in members.other_machines() {
             let mut endpoints = host.endpoints_in(check.vni).map(|(_, endpoint)| endpoint);
             let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
+            // `waited` is the age of the request. Keep waiting if the host's last heartbeat may have been sent before
+            // the request arrived.
             if members.replicas.heartbeat_age(host.address) + RELAY_TIME >= waited && waited < ADMISSION_TIMEOUT {
                 return Some(Admission::Pending);
             }
@@ -85,8 +87,10 @@ pub(super) fn decide(
     waited: Duration,
 ) -> Admission {
     match claims.host_subnets(check.vni, usage, members.id) {
+        // No container is being connected, so no free address is needed.
         subnets if !check.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(check.vni, usage) => Admission::Accepted(Some(subnets)),
+        // No subnet is divided between the hosts, so there is no reservation to wait for.
         _ if check.host_prefixes.is_empty() => Admission::Accepted(None),
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {

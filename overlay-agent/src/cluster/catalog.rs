@@ -17,7 +17,8 @@ const REMOVAL_LIFETIME: u64 = 30 * 24 * 3600;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// The definition or removal of one network. Of two entries for the same name, the greater by `Ord` wins.
+/// The definition or removal of one network. Of two entries for the same name, the later entry wins. At equal times,
+/// the derived `Ord` lets a definition win over a removal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
     /// When the entry was written (Unix time). Always later than the entry that it replaces, even if the hosts' clocks
@@ -45,7 +46,7 @@ impl Catalog {
         self.0.get(name)?.network.as_ref()
     }
 
-    /// Notes that a network was created, or with `None` that it was removed.
+    /// Stores `network` as the newest definition of `name`. `None` records that the network was removed.
     pub(super) fn set(&mut self, name: &str, network: Option<OverlayDefinition>) {
         let changed = self.0.get(name).map_or(0, |entry| entry.changed.saturating_add(1)).max(unix_time());
         self.0.insert(name.to_owned(), Entry { changed, network });

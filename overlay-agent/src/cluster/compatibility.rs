@@ -64,8 +64,8 @@ pub(super) fn is_compatible(first: &LinkSettings, second: &LinkSettings) -> bool
     disconnecting_difference(first, second).is_none()
 }
 
-/// Finds the definition that most hosts have. The result is the same on all hosts, even if two definitions are equally
-/// frequent.
+/// Returns the settings that are compatible with the most `definitions`. In a tie, settings with subnets win, and then
+/// the lowest by `Ord`, so that all hosts get the same result.
 pub(super) fn most_frequent<'a>(definitions: impl Iterator<Item = &'a LinkSettings>) -> Option<&'a LinkSettings> {
     let mut counts: BTreeMap<&LinkSettings, usize> = BTreeMap::new();
     definitions.for_each(|definition| *counts.entry(definition).or_default() += 1);

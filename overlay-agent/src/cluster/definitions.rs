@@ -171,6 +171,7 @@ fn compare(
     let name = host.record.name.as_str();
     let problem = |what: String, advice: String| Some(network_problem(here.vni, &here.name, name, &what, advice));
 
+    // Report a network that is internal on only one of the two hosts, if its links exist on the other, open host.
     let open = match (here.is_internal(), there.is_internal()) {
         (Some(true), Some(false)) if host.uses(there) => Some(("this host", name)),
         (Some(false), Some(true)) if this.uses(here) => Some((name, "this host")),
@@ -188,6 +189,8 @@ fn compare(
     let is_reported = this.networks.get(&here.vni).zip(host.networks.get(&there.vni)).is_some_and(|(ours, theirs)| {
         here.vni != there.vni || find_other_settings(here.vni, &ours.definition, &theirs.definition, name).is_some()
     });
+    // Also skip a definition that may be stale: `has` is false if the network may have been deleted without notifying
+    // the agent.
     if is_reported || !this.has(here) || !host.has(there) {
         return None;
     }

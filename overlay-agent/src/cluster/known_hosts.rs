@@ -73,7 +73,8 @@ impl KnownHosts {
         self.0.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME);
     }
 
-    /// Remembers a host that is alive.
+    /// Remembers a host that is alive, unless its tombstone still applies. A host that announces that it leaves gets a
+    /// tombstone.
     pub(super) fn add_live(&mut self, member: &Member) {
         let Member { address, record, claims, .. } = member;
         if self.0.get(&(*address, record.id)).is_some_and(|host| host.overrides(member)) {
@@ -103,6 +104,7 @@ impl KnownHosts {
         if self.0.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat) {
             return;
         }
+        // The same machine may also be stored under another address or id, with a newer heartbeat.
         let is_outdated = self.0.values().any(|host| {
             // The removal of a host does not apply to a new installation with the same address but another id.
             let is_replaced =
@@ -161,6 +163,8 @@ impl KnownHost {
     /// Other hosts may have taken the removed host's subnets, and the older reservation of a subnet wins. So the host
     /// is accepted back only after it has dated its reservations later than its removal.
     pub(super) fn overrides(&self, member: &Member) -> bool {
+        // `times` has the start of each reservation, and a tombstone's `last_heartbeat` is the date of the removal.
+        // Agents before 0.2.0 do not know about removals, so they are accepted back at once.
         let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id

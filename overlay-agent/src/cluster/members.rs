@@ -3,6 +3,10 @@
 //! A seed is a host in the configuration that the agent contacts first, to learn the other hosts. An absent host is a
 //! member that sends no heartbeats. The catalog is the replicated list of the cluster's networks. A claim is a host's
 //! reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses.
+//!
+//! A host is "alive" for 1.3 seconds after each heartbeat, and "unreachable" after five seconds without one. It is
+//! "down" if it is not alive, and also ignores pings or has no valid key. Its containers are disconnected only when it
+//! is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -49,6 +53,7 @@ pub struct Members {
     pub(super) this: Member,
     /// What the other hosts advertise.
     pub(super) replicas: Replicas,
+    /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(super) known: KnownHosts,
     pub(super) catalog: Catalog,
     /// The networks that were removed on this host, each with the cluster's definition at that time. This host may
@@ -151,6 +156,7 @@ impl Members {
         for absent in alive.iter().flat_map(|host| &host.absent) {
             // Ignore entries about this host, and about a previous installation on it, which will never return.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
+            // Ignore the removal of a host that has validly rejoined the cluster.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
                 host.address == absent.address && is_same && !absent.overrides(host)
@@ -352,7 +358,8 @@ impl Members {
     }
 
     /// Whether a host may have a valid key, because it has sent an authenticated datagram here. Shortly after the
-    /// start, all hosts count as having a key: their datagrams may have gone to the previous agent process.
+    /// start, all hosts count as having a key: their datagrams may have gone to the previous agent process. This
+    /// exception ends when a key is removed from the configuration.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)

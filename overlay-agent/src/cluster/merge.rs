@@ -35,6 +35,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
         owners.add(host, vni);
     }
 
+    // Each endpoint keeps only the IP addresses that it owns. An endpoint that has lost its MAC address is left out.
     for advertised @ Advertised { host, mac, record } in &owners.endpoints {
         let addresses = record.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
@@ -94,7 +95,8 @@ impl Advertised<'_> {
         std::ptr::eq(self.record, endpoint.record)
     }
 
-    /// Stores the endpoint as the owner of an address, unless a newer endpoint has that address.
+    /// Stores the endpoint as the owner of an address, unless a newer endpoint (with a higher sequence number) has that
+    /// address. The host's address and the MAC address break ties.
     fn compete<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
@@ -137,6 +139,8 @@ impl<'a> Owners<'a> {
         let winner_name = winner.record.endpoint.short_name();
         let what = format!("{address} of {id} on {here} now belongs to an endpoint on {there} ({winner_name})");
 
+        // Find a host that uses the address outside of the ranges that it has reserved (its host subnets). If both
+        // endpoints are gateways, that host has lost its range to the other host.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
             let claim = host.claims.get(&vni).zip(lost_ip);
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))

@@ -73,8 +73,10 @@ pub struct PersistentState {
 /// is only read and written inside that future.
 pub struct Cluster {
     members: Members,
+    /// The networks whose endpoints this host receives, each with its gossip instance.
     subscriptions: Subscriptions,
     claims: Claims,
+    /// The endpoints of all hosts, merged into the form that is written to the kernel.
     view: View,
     schedule: Schedule,
     /// The timestamp of the last handled notice that this host was removed from the cluster. Other hosts keep
@@ -101,6 +103,7 @@ impl Cluster {
         state: PersistentState,
     ) -> anyhow::Result<Self> {
         let mut claims = Claims::new(state.claims);
+        // Delete the claims that have expired while the agent was not running.
         claims.renew(|_| false, unix_time());
         let mut known_hosts = KnownHosts::default();
         state.hosts.into_iter().for_each(|host| known_hosts.insert(host));
@@ -170,12 +173,15 @@ impl Cluster {
 
         if self.schedule.is_write_due() && !self.needs_tunnel_address() {
             self.schedule.begin_write_interval();
+            // The first write replaces the previous agent process's state on all hosts. So wait until this host's
+            // networks and the other hosts' states are known, or until the timeout.
             let is_ready = self.subscriptions.is_published && self.members.replicas.has_all_states;
             if is_ready || self.members.gossip.age() >= JOIN_TIMEOUT {
                 self.write().await;
             }
         }
 
+        // Exchange endpoints at once with the hosts whose heartbeats have just begun or resumed.
         if reads_all && let Some(returned) = self.members.update_alive() {
             let returned = returned.into_iter().filter_map(|address| self.members.replicas.get(address));
             returned.for_each(|host| self.subscriptions.gossip_with(host));
@@ -203,6 +209,8 @@ impl Cluster {
         }
     }
 
+    /// Begins to use the claimed host subnets that no other host has contested, and replaces the host subnets that
+    /// another host has won.
     fn settle_claims(&mut self) {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
@@ -229,6 +237,8 @@ impl Cluster {
         self.claims.mark_announced(Instant::now());
 
         self.subscriptions.write(&mut self.members, &mut self.view).await;
+        // A network's endpoints are written only after the other hosts' endpoints have arrived. Until then, keep
+        // retrying.
         self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
     }
 
@@ -238,6 +248,8 @@ impl Cluster {
     /// If the UDP port is closed.
     pub async fn publish(&mut self, networks: &LocalNetworks) -> anyhow::Result<()> {
         let has_same_networks = self.subscriptions.local().map(|(vni, _)| vni).eq(networks.keys());
+        // Send a new container address at once. Delay other changes of containers briefly, so that one message carries
+        // the names and ports that chained plugins add.
         if self.subscriptions.publish(networks, &mut self.members).await? {
             self.schedule.hurry();
         } else if has_same_networks {
@@ -247,8 +259,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks whether this host can take part in a network, and claims its host subnets. `waited` is the age of the
-    /// request.
+    /// Checks whether this host can take part in a network, and claims host subnets if `check.claim` is set, as it is
+    /// for ADD. `waited` is the age of the request.
     pub async fn admit(&mut self, check: &Check, waited: Duration) -> Admission {
         if let Err(problem) = admission::check_network(check, &self.members, &self.claims) {
             return Admission::Refused(problem);
@@ -270,6 +282,7 @@ impl Cluster {
         }
 
         let admission = admission::decide(check, &self.members, &self.claims, &usage, waited);
+        // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
         if check.claim && check.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
             self.subscriptions.note_admission(check.vni);
         }
@@ -371,7 +384,8 @@ impl Cluster {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
     }
 
-    /// Returns this host's networks with `ingress`.
+    /// Returns this host's networks with `ingress`, each with the range of virtual addresses that this host uses as
+    /// DNAT targets for remote containers.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
         claims.map(|(vni, claim)| (vni, subnets::ingress::ingress_subnet(claim))).collect()

@@ -25,6 +25,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let host = describe(members, ip);
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
+        // A sender that is not a known member only causes a warning, provided that this host has found its cluster.
         let is_stranger = has_cluster && members.known.iter().all(|host| host.address.ip() != ip);
         let severity = if is_stranger { Severity::Warning } else { Severity::Error };
         problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
@@ -68,6 +69,7 @@ fn has_found_cluster(members: &Members, seeds: &[(String, Option<SocketAddr>)]) 
 fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in members.others() {
+        // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless if the host advertises its WireGuard address, if its datagrams also arrive directly, or if it

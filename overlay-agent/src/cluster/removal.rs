@@ -53,6 +53,7 @@ impl Cluster {
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
         down.into_iter().for_each(|host| members.known.remove(host));
+        // Recompute the advertised tombstones at the next update, without waiting for the timer.
         schedule.remembered = None;
         schedule.request_write();
         Ok((name, subnets))
@@ -70,6 +71,8 @@ impl Cluster {
     /// host subnets since, and the older reservation wins. So this host gives its reservations a new date, to let those
     /// hosts keep the subnets.
     pub(super) fn accept_own_removal(&mut self) {
+        // `absent` has the records that a host advertises on behalf of other hosts. In a tombstone, `last_heartbeat` is
+        // the date of the removal.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };

@@ -123,6 +123,7 @@ impl Subscriptions {
             }
             let Some(network) = self.networks.get_mut(&vni) else { continue };
 
+            // Each container that has just got its first address completes one of the ADDs in progress.
             let connected = local.endpoints.iter().filter(|(mac, endpoint)| {
                 let had_addresses = network.local.endpoints.get(mac).is_some_and(|old| !old.addresses.is_empty());
                 !(had_addresses || endpoint.addresses.is_empty() || endpoint.is_gateway())
@@ -180,6 +181,8 @@ impl Subscriptions {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
                     }
+                    // A state with this host's address is from the previous agent process, so it is not a remote
+                    // change.
                     _ => view.is_outdated = true,
                 }
             }
@@ -217,6 +220,7 @@ impl Subscriptions {
         members.this.endpoints.retain(|vni, _| self.networks.contains_key(vni));
 
         for (vni, network) in self.local().filter(|(_, network)| network.has_joined) {
+            // Keep the sequence numbers that this process or the host's previous agent process has advertised.
             let processes = [&members.this].into_iter().chain(members.replicas.get(members.this.address));
             let previous: Vec<&Endpoints> = processes.filter_map(|host| host.endpoints.get(vni)).collect();
             let remote: Vec<&Endpoints> = members.others().filter_map(|host| host.endpoints.get(vni)).collect();

@@ -4,6 +4,10 @@
 //! A host behind NAT cannot be reached at its own address, and another host may have the same private address. So the
 //! other hosts know it by its WireGuard address, as soon as it has an encrypted network and has learned that it is
 //! behind NAT.
+//!
+//! NAT is detected from the agents' handshakes, whose results are in the UDP port's statistics. `translated` maps a
+//! host's advertised address to the different source address of its datagrams. `public_addresses` has the addresses
+//! that other hosts see instead of this host's address. `authenticated` has the source addresses of valid datagrams.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -49,8 +53,8 @@ impl Members {
         translated.map(|(advertised, _)| *advertised).chain([address]).any(|address| !self.is_unreachable(address))
     }
 
-    /// Returns the other hosts with WireGuard, including unreachable hosts. `is_local` says whether this host has a
-    /// network.
+    /// Returns the other hosts with WireGuard, including unreachable hosts. `is_local` says whether this host has the
+    /// network with the given VNI.
     pub(super) fn tunnel_hosts(&self, is_local: impl Fn(Vni) -> bool) -> Vec<TunnelHost> {
         let mut hosts: BTreeMap<HostId, TunnelHost> = BTreeMap::new();
         for host in self.others().filter(|host| host.record.id != Some(self.id)) {

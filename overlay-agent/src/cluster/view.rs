@@ -1,5 +1,5 @@
-//! The endpoints of all hosts, merged for the kernel. A change of one endpoint is applied without merging everything
-//! again.
+//! Merges the endpoints of all hosts into the "view", from which the agent writes the kernel's FDB and neighbour
+//! entries. A change of one endpoint is applied without merging everything again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -65,6 +65,7 @@ impl View {
             return false;
         }
 
+        // `changed` maps each MAC address to the endpoint's previous record, which is `None` for a new endpoint.
         let is_mac_taken = changed.iter().any(|(mac, previous)| {
             local.endpoints.contains_key(mac) || (previous.is_none() && remote.endpoints.contains_key(mac))
         });
@@ -86,7 +87,8 @@ impl View {
         true
     }
 
-    /// Applies a change of this host's endpoints.
+    /// Updates `addresses` after this host's endpoints have changed from `old` to `new`. Marks the view as outdated if
+    /// a MAC or IP address is not unique.
     pub(super) fn apply_local(&mut self, vni: Vni, old: &Endpoints, new: &Endpoints) {
         let changed = changed_endpoints(old, new);
         let is_unique = self.remote.get(&vni).zip(self.addresses.get_mut(&vni)).is_some_and(|(remote, addresses)| {

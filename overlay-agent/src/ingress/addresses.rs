@@ -37,6 +37,8 @@ pub(super) fn assign(
             continue;
         }
 
+        // Search the IPv4 range for a free offset. An IPv6 ingress address is a fixed prefix followed by the IPv4
+        // address.
         let number = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
         while *number < count {

@@ -29,8 +29,8 @@ impl Drained {
         self.save()
     }
 
-    /// Returns the addresses of the drained containers, each with the index of its bridge. Forgets containers whose
-    /// link is deleted.
+    /// Returns the addresses of the drained containers, each with its bridge's interface index. Forgets containers
+    /// whose link is deleted.
     pub(super) fn addresses(&mut self, linux: &mut Linux) -> Result<BTreeSet<(u32, IpAddr)>, KernelError> {
         let mut links = Vec::new();
         for index in &self.links {
@@ -55,7 +55,8 @@ impl Drained {
     }
 }
 
-/// Returns the addresses of the container that a veth leads to, each with the index of its bridge.
+/// Returns a container's addresses, each with its bridge's interface index. ADD stores the addresses in the alias of
+/// the host-side veth `link`.
 pub(super) fn container_addresses(link: &Link) -> impl Iterator<Item = (u32, IpAddr)> {
     OwnerTag::addresses(&link.alias).into_iter().map(|net| (link.master, net.addr()))
 }

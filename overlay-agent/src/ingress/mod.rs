@@ -103,10 +103,12 @@ pub(crate) struct Ingress {
     /// transaction changes the id, so an unchanged id saves listing thousands of ports again.
     held_generation: Option<u32>,
     written_generation: Option<u32>,
+    /// The TCP health checks of the local containers' ports.
     probes: Probes,
     drained: Drained,
+    /// The containers of hosts that have just become unreachable. Their open connections are kept for a while.
     outages: Outages,
-    /// The ports as they were last written. Empty if they are unknown.
+    /// The ingress ports and their target containers, as last written to nftables. Empty if they are unknown.
     written: IngressPorts,
     /// Whether all of the routing mesh's nftables entries are known to be deleted, so that the clean-up can be skipped.
     is_cleared: bool,

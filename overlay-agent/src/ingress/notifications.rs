@@ -1,4 +1,4 @@
-//! The kernel's notifications of changed published ports.
+//! Watches nftables for the changes that the plugin `portmap` makes when it publishes or removes a container's ports.
 
 use std::io;
 use std::time::Duration;

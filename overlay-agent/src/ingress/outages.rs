@@ -29,6 +29,8 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
+        // Also save the host's range of ingress addresses, by which local containers' replies find their way back to
+        // it.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
         // Do not overwrite an earlier copy with an empty one: a host may fail again before its endpoints have returned.

@@ -37,7 +37,7 @@ impl IngressNetwork<'_> {
         &self.local.definition.name
     }
 
-    /// Returns the addresses of the containers on other hosts that have ports.
+    /// Returns the addresses of the containers on other hosts that publish ingress ports.
     pub(super) fn remote_targets(&self) -> impl Iterator<Item = ContainerAddress> {
         let endpoints = self.remote.endpoints.values().chain(self.unreachable.endpoints.values());
         endpoints.flat_map(|remote| &remote.endpoint.ports).map(|port| (self.vni, port.target.ip()))
@@ -134,8 +134,11 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
         let containers = containers.iter().filter(|(target, _)| Family::of(target.ip()) == family);
         let Some(best) = containers.clone().map(|(_, readiness)| *readiness).min() else { continue };
         let reachable = containers.clone().filter(|(_, readiness)| **readiness != Readiness::Unreachable);
+        // With `retries`, the firewall drops the first TCP reset of a refusing container, so that the client repeats
+        // its SYN. That helps only if another container can take the connection.
         port.retries |= best < Readiness::Closed && reachable.count() > 1;
 
+        // Containers in `standby` and `unreachable` keep their open connections, but get no new connections.
         for (target, readiness) in containers {
             match *readiness {
                 Readiness::Unreachable => port.unreachable.insert(*target),
@@ -173,7 +176,8 @@ pub(super) fn hosts(networks: &[IngressNetwork<'_>]) -> Vec<IngressHost> {
     hosts
 }
 
-/// Returns this host's ingress ports with their targets, and a problem for each port conflict.
+/// Returns this host's ingress ports with their targets, and a problem for each port conflict. `addresses` has the
+/// ingress addresses of remote containers, and `held` has all ports that local containers publish.
 ///
 /// A port that a local container publishes without ingress stays with that container. If two networks publish the same
 /// port, the network with containers on this host wins, or else the network with the lower VNI.
@@ -189,6 +193,7 @@ pub(super) fn ports(
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
     held.iter().for_each(|holder| by_port.entry((holder.protocol, holder.port)).or_default().push(holder));
     let holders = |port| by_port.get(&port).into_iter().flatten();
+    // The first candidate for a port wins. A network whose containers are all unreachable comes last.
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = holders(*port).any(|holder| holder.ingress && holder.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)

@@ -20,6 +20,7 @@ const SILENT_ROUNDS: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
 
+/// The bits of the TCP flags SYN and RST.
 const SYN: u8 = 2;
 const RST: u8 = 4;
 /// The offset of the flags in a TCP header.

@@ -10,9 +10,13 @@ use netlink::Batch;
 /// The key of a forwarding or neighbour entry. An overlay has at most one entry for each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
+    /// The VXLAN device's all-zeros FDB entry that floods broadcasts to the host with this tunnel address.
     Broadcast(IpAddr),
+    /// The VXLAN device's FDB entry that maps this MAC address to a remote host.
     Tunnel(Mac),
+    /// The bridge's FDB entry that maps this MAC address to a bridge port.
     Port(Mac),
+    /// The bridge's ARP or NDP entry for this IP address.
     Neighbour(IpAddr),
 }
 
@@ -27,7 +31,7 @@ impl From<Entry> for Key {
     }
 }
 
-/// A change of one forwarding or neighbour entry. The number is the index of the entry's link.
+/// A change of one forwarding or neighbour entry. The `u32` is the interface index of the entry's link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     /// Creates or replaces an entry for another host's endpoint.

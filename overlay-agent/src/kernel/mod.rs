@@ -2,7 +2,7 @@
 //!
 //! [`OverlayTables::update`] reads the containers of this host, and writes what is needed to reach the other hosts:
 //! forwarding entries, neighbour entries, and the hosts from which the firewall accepts VXLAN packets.
-//! [`watch_overlays`] says when to call it again.
+//! [`watch_overlays`] delivers the netlink notifications after which an update is needed.
 
 mod entry;
 mod host_tables;
@@ -40,7 +40,7 @@ pub struct OverlayTables {
     /// except for the `complete_hosts`, whose current endpoints have all arrived.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
-    /// The other hosts of each network at the last update.
+    /// The tunnel addresses of each network's other hosts at the last update.
     hosts: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
@@ -127,7 +127,7 @@ impl OverlayTables {
     /// Reads the networks of this host, and makes the entries for other hosts equal to `remote`.
     ///
     /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts
-    /// VXLAN packets from the hosts that receive broadcasts.
+    /// VXLAN packets from the hosts to which that control plane's FDB entries flood broadcasts.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;

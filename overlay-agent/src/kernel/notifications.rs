@@ -34,7 +34,7 @@ pub(crate) fn overlay_notifications(socket: impl NotificationSocket) -> Notifica
 /// Returns a socket filter that drops the notifications about entries for other hosts. The agent writes these itself,
 /// and must not be woken for them.
 fn without_remote_entries() -> [SockFilter; 7] {
-    /// Offsets of `nlmsg_type` and of `ndm_flags`.
+    /// The offsets of `nlmsg_type`, and of `ndm_flags` in the `ndmsg` that follows the 16-byte netlink header.
     const KIND: u32 = 4;
     const FLAGS: u32 = 16 + 10;
     // `jt` and `jf` are the numbers of instructions that are skipped if a comparison is true and false.
@@ -42,6 +42,7 @@ fn without_remote_entries() -> [SockFilter; 7] {
     // BPF loads values in network byte order, but netlink uses host byte order. So convert the constant with `to_be`.
     let is_kind = |kind: u16, jt, jf| instruction(BPF_JMP | BPF_JEQ, kind.to_be().into(), jt, jf);
     [
+        // Drop (return 0) an RTM_NEWNEIGH or RTM_DELNEIGH with NTF_EXT_LEARNED. Accept every other message.
         instruction(BPF_LD | BPF_H | BPF_ABS, KIND, 0, 0),
         is_kind(RTM_NEWNEIGH, 1, 0),
         is_kind(RTM_DELNEIGH, 0, 3),

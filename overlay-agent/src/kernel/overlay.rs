@@ -54,6 +54,7 @@ pub(super) struct Overlay<'a> {
 /// distributes.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
+    // cnm writes the network's name into the alias of each VXLAN device that it creates.
     Owner::network_of_alias(&device.alias)?;
     // Exclude statically configured overlays, which need no control plane. If the configuration lists the hosts, the
     // VXLAN device has `learning` on. If it lists the containers, the device's bridge port has flooding off.
@@ -100,6 +101,7 @@ impl Overlay<'_> {
                 port: self.vxlan.port,
                 mtu: self.device.mtu,
                 subnets: nets.map(IpNet::trunc).collect(),
+                // The network is encrypted if its VXLAN packets are sent from the host's WireGuard address.
                 encrypted: is_tunnel_address(self.vxlan.local),
             },
             vtep: self.vxlan.local,

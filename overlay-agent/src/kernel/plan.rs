@@ -1,4 +1,9 @@
 //! Plans the changes of an overlay's forwarding and neighbour tables.
+//!
+//! A remote endpoint needs three kinds of entry. `Entry::Neighbour` maps its IP address to its MAC address.
+//! `Entry::Port` is the bridge's FDB entry, which leads to the VXLAN device. `Entry::Tunnel` is that device's FDB
+//! entry, which has the remote host's tunnel address. An entry is "external" if it has the flag `extern_learn`, which
+//! the agent sets.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -21,8 +26,8 @@ impl Overlay<'_> {
 
     /// Plans the changes that make the kernel's entries for other hosts match `remote`.
     ///
-    /// `previous_hosts` are the hosts that were in the network at the last call. Entries for a host that `keeps`
-    /// selects stay even if they are not in `remote`.
+    /// `previous_hosts` are the hosts that were in the network at the last call. If `keeps` returns true for a host's
+    /// tunnel address, that host's entries stay even if they are not in `remote`.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
@@ -93,6 +98,7 @@ impl Overlay<'_> {
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
         }
 
+        // Restore the FDB entries of local containers that wrongly lead to the VXLAN device.
         for port in self.ports.values() {
             for neighbour in port.addresses.iter().filter_map(|net| local_neighbour(net.addr(), existing)) {
                 if let Entry::Neighbour { mac, .. } = neighbour.entry

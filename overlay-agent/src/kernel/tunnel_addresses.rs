@@ -24,7 +24,7 @@ pub(crate) struct TunnelAddresses {
 impl TunnelAddresses {
     /// Replaces each tunnel address that the host has lost. A device that is bound to an interface gets another address
     /// of that interface, and any other device gets `host_address`. An address that the configuration sets is never
-    /// replaced.
+    /// replaced: `source` returns `Fixed` for such a network.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,

@@ -27,6 +27,7 @@ type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
 /// The hosts and ports to probe for one status request.
 pub(crate) struct Plan {
+    /// The agent's gossip port, through which it asks the other agents to answer a port test.
     port: Port,
     /// The hosts that are pinged.
     hosts: Vec<IpAddr>,
@@ -48,7 +49,7 @@ impl Plan {
         Self { port: members.port().clone(), hosts: hosts.map(|agent| agent.ip()).collect(), targets: Targets::new() }
     }
 
-    /// Adds a test of the VXLAN ports of each host whose agent can take part in it.
+    /// Adds a test of the VXLAN ports of each host whose agent is reachable and has version 0.2.0 or later.
     pub(crate) fn add_port_tests(&mut self, members: &Members, local: &LocalNetworks) {
         let Self { targets, .. } = self;
         let running = members.others().filter(|host| !members.is_unreachable(host.address));
@@ -115,6 +116,7 @@ impl Results {
     }
 }
 
+/// Returns a fault if the tested port is closed, or if the path MTU is too small for the network's VXLAN packets.
 fn find_fault(network: &LinkSettings, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
         return Some(Fault::VxlanIsDropped);

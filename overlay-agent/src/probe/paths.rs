@@ -109,6 +109,8 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
+                // The other host's gateway can be pinged only if this host writes FDB entries for that host
+                // (`is_merged`), and has a different gateway address of the same IP family.
                 let is_merged = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -191,6 +193,7 @@ impl Paths {
 }
 
 impl PathState {
+    /// Stores a measurement, and schedules the next measurement.
     fn add(&mut self, Measurement { fault, round_trip, has_mtu }: Measurement) {
         let now = Instant::now();
         let has_failed = matches!(fault, Some(Fault::Unreachable | Fault::VxlanIsDropped));
@@ -201,6 +204,7 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { TOO_LARGE_INTERVAL } else { MTU_INTERVAL });
         }
 
+        // A successful small ping says nothing about the MTU, so it must not clear a known MTU fault.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;

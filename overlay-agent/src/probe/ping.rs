@@ -44,8 +44,8 @@ pub async fn path_mtu(host: IpAddr, size: usize) -> io::Result<Option<usize>> {
     Ok(Pinger::open(&KernelSockets, host.into(), TIMEOUT)?.path_mtu(size).await)
 }
 
-/// Whether a host answers a ping within `timeout`. Its `fallbacks` are pinged only if `address` does not answer at
-/// once.
+/// Whether a host answers a ping within `timeout`. `fallbacks` are further addresses of the same host, and are pinged
+/// only if `address` does not answer at once.
 ///
 /// Without the capability `CAP_NET_RAW`, the result is always `false`.
 pub(crate) async fn answers(
@@ -83,8 +83,8 @@ pub(crate) struct Pinger {
     address: IpAddr,
     /// How long a request is repeated.
     timeout: Duration,
-    /// Identifier and sequence number of the next request. The identifier is random, because a raw socket also receives
-    /// the replies to other sockets.
+    /// The ICMP identifier (high 16 bits) and sequence number (low 16 bits) of the next request. The identifier is
+    /// random, because a raw socket also receives the replies to other sockets.
     number: u32,
 }
 
@@ -100,7 +100,8 @@ impl Pinger {
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
-    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply.
+    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply. A
+    /// `size` of 0 sends the smallest possible request.
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
         let address = self.address;
         let first = self.number;

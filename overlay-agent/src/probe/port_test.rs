@@ -59,6 +59,7 @@ pub(crate) struct PortTarget {
 /// A probe, or the response to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Probe {
+    /// The random id of the test to which the probe belongs.
     test: u64,
     /// The index of the tested port among the targets of the test.
     target: u16,
@@ -109,6 +110,7 @@ impl Listener {
         let ip_header = if family == Domain::IPV4 { IPV4_HEADER } else { 0 };
         let offset = (ip_header + UDP_HEADER + VXLAN_HEADER) as u32;
         let step = |code: u32, jf, k| SockFilter::new(code as u16, 0, jf, k);
+        // Accept only packets that have the upper 32 bits of the test's id after the VXLAN header.
         let filter = [
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, offset),
             step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, (test >> 32) as u32),
@@ -118,7 +120,8 @@ impl Listener {
         Ok(Self { socket: sockets.open_raw_udp(family, &filter)?, test })
     }
 
-    /// Waits for a probe or a response. Returns it with its sender and its destination port.
+    /// Waits for a probe or a response. Also returns the address for a response: the sender's IP address with the
+    /// packet's destination port, which is the tested VXLAN port.
     async fn receive(&self) -> (Probe, SocketAddr) {
         let mut packet = [0; 128];
         loop {
@@ -132,7 +135,8 @@ impl Listener {
     }
 }
 
-/// Answers the probes of the tests that other hosts request, until the agent's port is closed.
+/// Answers the probes of the tests that other hosts request, until the agent's gossip port is closed. `requests`
+/// delivers the id of each test, possibly several times.
 pub(crate) async fn serve(sockets: Arc<dyn ProbeSockets>, mut requests: broadcast::Receiver<u64>) {
     let mut running: HashMap<u64, Instant> = HashMap::new();
     loop {
@@ -222,8 +226,9 @@ const fn closed(address: SocketAddr) -> TestedPort {
 struct Path {
     socket: Box<dyn ProbeSocket>,
     address: SocketAddr,
+    /// The template for this port's probes, which differ only in their size.
     probe: Probe,
-    /// The sizes of the probes that have arrived.
+    /// The sizes of the probes that the other agent has answered.
     responses: mpsc::UnboundedReceiver<u16>,
 }
 

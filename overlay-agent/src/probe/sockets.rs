@@ -47,7 +47,7 @@ impl From<IpAddr> for Destination {
 pub(crate) trait ProbeSockets: Send + Sync {
     /// Opens a raw ICMP socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
     fn open_icmp(&self, destination: Destination) -> io::Result<Box<dyn ProbeSocket>>;
-    /// Opens a UDP socket with a new port, for packets to an address.
+    /// Opens a UDP socket with an ephemeral source port, in the IP family of `to`.
     fn open_udp(&self, to: IpAddr) -> io::Result<Box<dyn ProbeSocket>>;
     /// Opens a raw socket that gets a copy of the UDP packets that a filter selects.
     fn open_raw_udp(&self, family: Domain, filter: &[SockFilter]) -> io::Result<Box<dyn ProbeSocket>>;
@@ -62,7 +62,8 @@ pub(crate) trait ProbeSocket: Send + Sync {
     async fn send(&self, packet: &[u8]) -> io::Result<()>;
     /// Waits for a packet. Raw IPv4 sockets receive the IP header, too. Cancel safe.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
-    /// Makes the kernel and routers drop packets to a host that are too large, instead of fragmenting them.
+    /// Makes the kernel and routers drop oversized packets instead of fragmenting them. `host` only selects the IP
+    /// family.
     fn forbid_fragments(&self, host: IpAddr) -> io::Result<()>;
     /// Returns the MTU of the route to the peer, if the peer has an IPv4 address.
     fn route_mtu(&self) -> Option<u16>;

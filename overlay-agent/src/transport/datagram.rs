@@ -1,4 +1,5 @@
-//! Format and encryption of a datagram: version, nonce, and the encrypted header and payload.
+//! Encodes and encrypts the datagrams between agents. A datagram consists of a version byte, a nonce, and the header
+//! and payload, which are encrypted with XChaCha20-Poly1305.
 
 use datagram_cipher::{decrypt, encrypt};
 
@@ -15,6 +16,7 @@ pub(super) const OLDEST_VERSION: u8 = 1;
 /// The newest version of the datagrams that this program can read and write. Two processes use the newest version that
 /// both know (see `Hello`).
 pub(super) const NEWEST_VERSION: u8 = 1;
+/// The lengths of the nonce and of the authentication tag, in bytes.
 const NONCE: usize = 24;
 const TAG: usize = 16;
 
@@ -72,12 +74,12 @@ impl Keys {
 /// The header of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
-    /// The sender's session number, which each agent process chooses randomly at its start.
+    /// The sender's session id, which each agent process chooses randomly at its start.
     pub(super) from: u64,
-    /// The receiver's session number, or 0 if the sender does not know it yet. A restarted receiver has a new number,
-    /// so an attacker cannot replay datagrams from before the restart.
+    /// The receiver's session id, or 0 if the sender does not know it yet. A restarted receiver has a new id, so an
+    /// attacker cannot replay datagrams from before the restart.
     pub(super) to: u64,
-    /// Number of the datagram. The sender never uses a number twice.
+    /// The datagram's sequence number. The sender never uses a number twice.
     pub(super) counter: u64,
     /// The gossip instance that gets the message: 0 for the cluster's membership, or a VNI for that network's
     /// endpoints.

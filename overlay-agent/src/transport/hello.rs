@@ -1,5 +1,5 @@
-//! The handshake that two agents exchange before their first gossip message. It is the payload of a datagram with
-//! `parts == 0`.
+//! The handshake that two agents exchange before their first gossip message. It is the payload of a datagram whose
+//! header announces zero message parts (`parts == 0`).
 //!
 //! COMPAT(0.1.0-beta): that version sends such datagrams without a payload, and ignores a received payload.
 

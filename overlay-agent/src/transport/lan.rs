@@ -1,4 +1,4 @@
-//! A network in memory for the tests, which loses, delays and duplicates packets.
+//! Simulates the network between the hosts in memory, for tests. It can lose, delay and duplicate packets.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Datagrams;
 use crate::host::is_tunnel_address;
 
-/// How much later than others a late packet or a duplicate arrives, at most.
+/// The maximum extra delay of a late or duplicated packet.
 const MAX_LATENESS: Duration = Duration::from_millis(300);
 
 /// A datagram with its sender and its receiver.
@@ -26,9 +26,11 @@ pub(crate) type Recorded = (Vec<u8>, SocketAddr, SocketAddr);
 pub(crate) struct Conditions {
     /// How long a packet takes.
     pub(crate) delay: Duration,
-    /// The probabilities that it is lost, that it is late so that others overtake it, and that it arrives twice.
+    /// The probability that a packet is lost.
     pub(crate) loss: f64,
+    /// The probability that a packet gets an extra delay, so that later packets overtake it.
     pub(crate) lateness: f64,
+    /// The probability that a packet arrives twice.
     pub(crate) duplication: f64,
 }
 
@@ -44,7 +46,7 @@ struct LanState {
     cut: HashSet<(IpAddr, IpAddr)>,
     /// Until when the agent of a host gets no CPU time.
     stalled: HashMap<IpAddr, Instant>,
-    /// All datagrams, as an attacker can record them. `None`: nobody does.
+    /// The datagrams that were sent since `Lan::record` was called. `None` while no recording runs.
     recorded: Option<Vec<Recorded>>,
 }
 
@@ -61,13 +63,13 @@ type Packet = (Vec<u8>, SocketAddr);
 pub(crate) struct Interface {
     lan: Lan,
     address: SocketAddr,
-    /// `None`: the host has no tunnels, so it reaches no tunnel address.
+    /// The agent's WireGuard address. If it is `None`, sending to other hosts' WireGuard addresses fails.
     tunnel: Option<SocketAddr>,
     inbox: Arc<Inbox>,
 }
 
 impl Lan {
-    /// Creates a network whose losses, delays and duplicates follow from a seed.
+    /// Creates a network whose losses, delays and duplicates come from a random number generator with this `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(LanState {
             rng: SmallRng::seed_from_u64(seed),
@@ -112,17 +114,18 @@ impl Lan {
         }
     }
 
-    /// Holds back what the agent of a host sends and receives until a time.
+    /// Delays all packets from and to the agent on `host` until the time `until`, as if the agent got no CPU time.
     pub(crate) fn stall(&self, host: IpAddr, until: Instant) {
         self.state().stalled.insert(host, until);
     }
 
-    /// Returns the first time from `time` on at which the agent of a host is not stalled.
+    /// Returns `time`, or the end of the stall if the agent on `host` is stalled at that time.
     pub(crate) fn when_running(&self, host: IpAddr, time: Instant) -> Instant {
         self.state().stalled.get(&host).map_or(time, |until| time.max(*until))
     }
 
-    /// When the copies of a packet that one kernel sends at a time arrive at another: there are none, one or two.
+    /// Returns the arrival times of a packet that leaves at the time `sent`: none if the packet is lost, two if it is
+    /// duplicated, and otherwise one.
     pub(crate) fn arrivals(&self, from: IpAddr, to: IpAddr, sent: Instant) -> Vec<Instant> {
         let LanState { rng, conditions, cut, .. } = &mut *self.state();
         if cut.contains(&(from, to)) || rng.random_bool(conditions.loss) {
@@ -154,7 +157,7 @@ impl Lan {
         self.state().recorded.take().unwrap()
     }
 
-    /// Sends a datagram under the address of another host.
+    /// Delivers a datagram at once, with `from` as its forged source address.
     pub(crate) fn inject(&self, (datagram, from, to): Recorded) {
         self.state().interfaces[&to].add(Instant::now(), (datagram, from));
     }
@@ -166,7 +169,7 @@ impl Inbox {
         self.added.notify_one();
     }
 
-    /// Waits for a packet. Like a socket, it truncates one that does not fit. Cancel safe.
+    /// Waits for a packet. A packet that does not fit into `buffer` is truncated, as by a real socket. Cancel safe.
     pub(crate) async fn receive(&self, buffer: &mut [u8]) -> (usize, SocketAddr) {
         loop {
             match self.take_arrived() {
@@ -184,7 +187,8 @@ impl Inbox {
         }
     }
 
-    /// Removes the first packet if it has arrived. Otherwise returns when it will.
+    /// Removes the first packet if it has arrived. Otherwise the error has the packet's arrival time, or `None` if no
+    /// packet is on its way.
     fn take_arrived(&self) -> Result<Packet, Option<Instant>> {
         let mut packets = self.packets.lock().unwrap();
         let mut first = packets.first_entry().ok_or(None)?;

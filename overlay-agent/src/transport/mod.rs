@@ -1,9 +1,10 @@
 //! Sends and receives all gossip messages, encrypted, over one UDP port. The agent runs several instances of the gossip
 //! library chitchat: one for the cluster's membership, and one for each network.
 //!
-//! Each process has a random session number. A datagram contains the session numbers of its sender and of its receiver.
-//! If the receiver's number is wrong, the receiver refuses the datagram, and answers with an empty datagram, which has
-//! the right number. So recorded datagrams cannot be replayed to a later process, and no clock is needed.
+//! Each process has a random session id. A datagram contains the session ids of its sender and of its receiver. If the
+//! receiver's id is wrong, the receiver refuses the datagram, and answers with a handshake, which has the right id. A
+//! handshake is a datagram without a gossip message (`parts == 0`). So recorded datagrams cannot be replayed to a later
+//! process, and no clock is needed.
 
 mod datagram;
 mod hello;
@@ -55,6 +56,7 @@ struct Received {
     bytes: Vec<u8>,
 }
 
+/// The queue of received messages for each gossip instance, by the instance's id.
 type Inboxes = Arc<Mutex<HashMap<u32, mpsc::Sender<Received>>>>;
 
 /// The UDP port that all chitchat instances of this process share. It is closed when the last clone is dropped.
@@ -117,7 +119,7 @@ impl Port {
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
-    /// Asks another host to answer the probes of the port test with this number.
+    /// Asks another host to answer the probes of the port test with the id `test`.
     pub(crate) fn request_port_test(&self, to: SocketAddr, test: u64) {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
@@ -198,12 +200,12 @@ struct Worker<D> {
     /// Where other hosts reach this process.
     address: SocketAddr,
     keys: watch::Receiver<Keys>,
-    /// This process's random session number, which protects against replayed datagrams.
+    /// This process's random session id, which protects against replayed datagrams.
     session: u64,
-    /// Number of the last datagram that was sent.
+    /// The sequence number of the last datagram that was sent.
     counter: u64,
     peers: HashMap<SocketAddr, Peer>,
-    /// The replay window of each sender, by its session number. Entries are never removed, so that no datagram can be
+    /// The replay window of each sender, by its session id. Entries are never removed, so that no datagram can be
     /// replayed while this process runs.
     sessions: HashMap<u64, Session>,
     inboxes: Inboxes,
@@ -217,18 +219,19 @@ struct Worker<D> {
 /// What this process knows about the agent process at another address.
 #[derive(Default)]
 struct Peer {
-    /// The peer's session number, or 0 if it is not known yet.
+    /// The peer's session id, or 0 if it is not known yet.
     session: u64,
     /// The datagram version to use for the peer. Until its handshake arrives, this is 0, which selects the oldest
     /// version.
     version: u8,
     /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
-    /// session number.
+    /// session id.
     waiting: BTreeMap<u32, Vec<u8>>,
 }
 
 impl<D: Datagrams> Worker<D> {
     async fn run(mut self, mut outgoing: mpsc::UnboundedReceiver<Outgoing>) {
+        // The extra byte reveals an oversized datagram, which would otherwise be truncated to a valid length.
         let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
         let mut keys = self.keys.borrow().clone();
         loop {
@@ -278,11 +281,11 @@ impl<D: Datagrams> Worker<D> {
         }
     }
 
-    /// Sends a handshake, from which the receiver learns this process's session number. `session` is the receiver's
-    /// number, or 0.
+    /// Sends a handshake, from which the receiver learns this process's session id. `session` is the receiver's session
+    /// id, or 0 if it is unknown.
     async fn send_empty(&mut self, to: SocketAddr, session: u64) {
-        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. A session
-        // number of 0 means that this handshake does not answer a datagram, so there is no address to report.
+        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. A session id of
+        // 0 means that this handshake does not answer a datagram, so there is no address to report.
         let seen = if session == 0 { None } else { Some(to) };
         let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
@@ -305,6 +308,8 @@ impl<D: Datagrams> Worker<D> {
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
+            // Send the right session id, unless the datagram is itself the answer to a handshake. Answers must not
+            // trigger each other.
             let is_answer = header.parts == 0 && header.to != 0;
             if !is_answer {
                 self.send_empty(from, header.from).await;
@@ -323,6 +328,8 @@ impl<D: Datagrams> Worker<D> {
         peer.session = header.from;
         if let Some(hello) = hello {
             peer.version = hello.common_version();
+            // Detect NAT by comparing the advertised addresses with the observed addresses. A handshake that arrives
+            // through WireGuard says nothing about NAT.
             if !is_tunnel_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
@@ -334,6 +341,7 @@ impl<D: Datagrams> Worker<D> {
             }
         }
 
+        // Complete the handshake: the peer trusts this process's session id only in a datagram that has the peer's id.
         if is_new {
             self.send_empty(from, header.from).await;
         }

@@ -6,7 +6,7 @@ use super::statistics::Rejection;
 /// The replay window and the partly received message of one other agent process.
 #[derive(Debug, Default)]
 pub(super) struct Session {
-    /// The highest datagram number that has arrived.
+    /// The highest sequence number (`Header::counter`) that has arrived.
     highest: u64,
     /// The replay window as a bitmap: bit `n` is set if the datagram with the number `highest - n` has arrived.
     arrived: u128,
@@ -16,7 +16,7 @@ pub(super) struct Session {
 
 #[derive(Debug)]
 struct PartialMessage {
-    /// Number of the datagram with the first part.
+    /// The sequence number of the datagram with the first part. The other parts have consecutive numbers.
     first: u64,
     parts: Vec<Option<Vec<u8>>>,
 }

@@ -18,12 +18,12 @@ pub(crate) enum Rejection {
     OtherVersion,
     /// The datagram cannot be decrypted with any of this host's keys.
     WrongKey,
-    /// The datagram is for another session. That is normal for the first datagram after a start. Otherwise it may be a
-    /// recorded datagram that an attacker has sent again.
+    /// The datagram lacks the session id that this agent process chose at its start. That is normal for the first
+    /// datagram after a start. Otherwise it may be a recorded datagram that an attacker has sent again.
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// The message lists more agent processes than fit into a message.
+    /// Accepting the message would make the list of known agent processes too long for this host's own gossip messages.
     TooManyProcesses,
 }
 

@@ -156,7 +156,7 @@ impl Device {
         self.wireguard.change_peers(NAME, &changes.collect::<Vec<_>>())
     }
 
-    /// Lets this host forward packets between other hosts.
+    /// Lets this host relay packets between hosts behind NAT, by enabling IPv6 forwarding.
     pub(super) fn enable_forwarding(&mut self) -> Result<(), KernelError> {
         lifecycle::enable_forwarding(&mut self.linux, Family::V6)
             .map_err(|error| KernelError::other("forward packets between hosts behind NAT", error.to_string()))

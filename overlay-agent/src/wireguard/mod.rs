@@ -34,9 +34,11 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Creates the device, unless a previous process has done it, and sends its peers the address of this host.
+    /// Creates the device, unless it exists. An existing device sends keepalives, from which its peers learn this
+    /// host's current address.
     ///
-    /// `outside` is the address of this host, and `port` the UDP port of the agent. The device listens on `port + 1`.
+    /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device listens on
+    /// `port + 1`.
     pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {
         let mut device = Device::open(tunnel_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
         let (_, peers) = device.restore()?;
@@ -45,7 +47,8 @@ impl Tunnels {
     }
 
     /// Restores the device's settings, and makes its peers match `hosts`. Returns the WireGuard settings that this host
-    /// must advertise.
+    /// must advertise. `is_seed` says whether this host is listed in `seeds`; such a host also advertises the public
+    /// endpoints that it sees for hosts behind NAT.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],
@@ -56,9 +59,12 @@ impl Tunnels {
         let (public_key, peers) = self.device.restore()?;
         let age = self.started.elapsed();
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
+        // Just after the start, `hosts` may be incomplete, so keep the previous agent process's peers.
         let unknown_peers = if age < STALE_TIME { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
+        // A relay between hosts behind NAT needs IPv6 forwarding. Wait while Docker is starting: Docker sets the policy
+        // of `FORWARD` to drop only if it enables forwarding itself.
         if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;
         }

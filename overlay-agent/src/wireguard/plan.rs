@@ -78,10 +78,13 @@ impl Planner {
     ) -> Plan {
         let mut plan = Plan::default();
         let mut required: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
+        // The allowed IPs of each peer. A host's WireGuard address goes to its relay if it has one, and else to the
+        // host.
         let mut relayed: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
+            // Both sides must select the same preshared key, so the key order of the host with the lower id decides.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.

@@ -17,7 +17,7 @@ use crate::cluster::Admission;
 use crate::probe::{examine, ping};
 use crate::problem::Problem;
 
-/// How long the other hosts get to learn that this one leaves. Gossip repeats a lost message twice in this time.
+/// How long the other hosts get to learn that this host leaves. Gossip repeats a lost message twice in this time.
 const LEAVE_TIME: Duration = Duration::from_millis(1500);
 /// How long nearby hosts need to stop sending connections to a drained container, and to finish the TCP handshakes that
 /// have begun.
@@ -133,6 +133,8 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
+            // A check without `claim` reserves nothing. Keep it, so that a following `Request::Define` can reserve host
+            // subnets before the first ADD. That is unnecessary if the configuration sets the host subnets.
             let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
             self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
 
@@ -145,6 +147,7 @@ impl Agent<'_> {
     /// The routing mesh needs the reservation, and these containers' ADD could not request it. Returns whether there
     /// were any such networks.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
+        // Wait until the agent has read this host's containers from the kernel.
         if !self.cluster.is_published() {
             return false;
         }

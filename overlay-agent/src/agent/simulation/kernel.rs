@@ -31,7 +31,9 @@ pub(in crate::agent) struct Kernel(Arc<Mutex<KernelState>>);
 /// The state of a simulated kernel.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct KernelState {
+    /// The host's index in the simulation.
     host: usize,
+    /// Whether the host is powered on.
     pub(super) is_on: bool,
     /// A second address of the host, which its tunnels use. Set it before connecting the first container.
     pub(in crate::agent) second_address: Option<IpAddr>,
@@ -39,10 +41,12 @@ pub(in crate::agent) struct KernelState {
     pub(in crate::agent) drops_vxlan: bool,
     /// The size of the largest packets that a switch passes to and from this host, if that is less than its MTU.
     pub(in crate::agent) path_mtu: Option<usize>,
-    /// The raw UDP sockets.
+    /// The receive queues of the raw UDP sockets, with which the agent receives port tests.
     pub(super) listeners: Vec<Weak<Inbox>>,
     overlays: BTreeMap<Vni, Overlay>,
+    /// The interface index of the most recently created link.
     last_index: u32,
+    /// The nftables generation id. When it changes, the agent rewrites the allowed VXLAN senders.
     firewall_generation: u32,
     notifications: Option<mpsc::UnboundedSender<Vec<u8>>>,
 }
@@ -51,7 +55,7 @@ pub(in crate::agent) struct KernelState {
 struct Overlay {
     bridge: Link,
     device: Link,
-    /// The links to the containers, by their addresses.
+    /// The host ends of the containers' veth pairs, by the container's IP address.
     ports: BTreeMap<IpAddr, Link>,
     entries: HashMap<Key, ListedEntry>,
     /// The hosts from which the firewall accepts VXLAN packets.
@@ -132,7 +136,7 @@ impl Kernel {
         self.state().overlays.get(&vni).into_iter().flat_map(|overlay| overlay.ports.keys().copied()).collect()
     }
 
-    /// Connects a container as ADD does, unless it exists or the host is switched off.
+    /// Connects a container as ADD does, unless the container exists or the host is switched off.
     pub(in crate::agent) fn connect(&self, vni: Vni, ip: IpAddr) {
         let mut state = self.state();
         if !state.is_on || state.overlays.get(&vni).is_some_and(|overlay| overlay.ports.contains_key(&ip)) {
@@ -183,7 +187,7 @@ impl Kernel {
         state.firewall_generation += 1;
     }
 
-    /// Returns the entries and the senders of a network.
+    /// Returns the FDB entries, neighbour entries and allowed VXLAN senders that the agent has written for a network.
     pub(super) fn remote_tables(&self, vni: Vni) -> RemoteTables {
         let overlay = &self.state().overlays[&vni];
         let entries = overlay.entries.values().filter(|listed| listed.is_external()).map(|listed| listed.entry);
@@ -216,7 +220,8 @@ impl KernelState {
         self.overlays.iter().find(|(_, overlay)| has_link(overlay)).map(|(vni, _)| *vni)
     }
 
-    /// Whether this host can send packets to the gateway of another host in a network, and accepts packets from it.
+    /// Whether this host has an FDB entry for the gateway of `host`, and accepts VXLAN packets from that host's tunnel
+    /// address `vtep`.
     pub(super) fn exchanges_with(&self, vni: Vni, host: usize, vtep: IpAddr) -> bool {
         let tunnel = Entry::Tunnel { mac: mac_of(gateway(vni, host)), vtep };
         if self.drops_vxlan {
@@ -284,12 +289,13 @@ impl Overlay {
     }
 }
 
-/// Returns a netlink message.
+/// Returns a netlink message: a 16-byte `nlmsghdr` with zero flags, sequence number and port id, then `payload`.
 fn message(kind: u16, payload: &[u8]) -> Vec<u8> {
     [&(16 + payload.len() as u32).to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], payload].concat()
 }
 
-/// Returns the notification about a static entry.
+/// Encodes the notification about a static FDB or neighbour entry: a `struct ndmsg`, the attribute `NDA_LLADDR`, and
+/// `NDA_DST` if the entry has an IP address. `kind` is `RTM_NEWNEIGH` or `RTM_DELNEIGH`.
 fn entry_message(kind: u16, link: u32, entry: Entry, origin: Origin) -> Vec<u8> {
     const NTF_EXT_LEARNED: u8 = 0x10;
     let is_external = matches!(origin, Origin::ControlPlane);
@@ -316,6 +322,7 @@ impl HostTables for Kernel {
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {
         let state @ KernelState { host, overlays, .. } = &*self.state();
         let gateways = overlays.iter().map(|(vni, overlay)| (overlay.bridge.index, gateway(*vni, *host)));
+        // The simulation has no underlay link, so the tunnel address gets an unused interface index.
         let all = gateways.chain([(u32::MAX, state.vtep())]);
         Ok(all.map(|(link, ip)| (link, IpNet::new(ip, 16).unwrap())).collect())
     }
@@ -362,7 +369,7 @@ impl NotificationSocket for mpsc::UnboundedReceiver<Vec<u8>> {
 }
 
 impl RemoteTables {
-    /// Describes one thing that is missing or stale.
+    /// Describes one entry, sender or name that is missing or stale compared with `expected`.
     pub(super) fn difference(&self, expected: &Self) -> Option<String> {
         fn compare<T: Debug + Eq + Hash>(what: &str, actual: &HashSet<T>, expected: &HashSet<T>) -> Option<String> {
             let missing = expected.difference(actual).next().map(|item| format!("missing {what} {item:?}"));

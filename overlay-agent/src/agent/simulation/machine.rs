@@ -31,8 +31,10 @@ use crate::transport::lan::Lan;
 
 /// A simulated host, as its agent sees it.
 pub(super) struct SimulatedMachine {
+    /// The index of this host in `kernels`.
     pub(super) host: usize,
     pub(super) lan: Lan,
+    /// The kernels of all hosts, because pings and port tests need the receiver's state.
     pub(super) kernels: Arc<[Kernel]>,
     pub(super) names: Names,
 }

@@ -34,6 +34,7 @@ pub(super) use kernel::{Kernel, RemoteTables, container_address, network_name, s
 use machine::SimulatedMachine;
 use names::Names;
 
+/// The cluster key of all simulated agents.
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// Runs a test with hosts whose agents have just been started. `seed` determines which packets are lost, delayed or
@@ -49,7 +50,7 @@ pub(super) fn simulate(seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simu
     });
 }
 
-/// Returns the address of the host with a number.
+/// Returns the underlay address of the host with the index `host`.
 pub(super) fn address(host: usize) -> IpAddr {
     IpAddr::from([192, 0, 2, u8::try_from(host + 1).unwrap()])
 }
@@ -58,12 +59,13 @@ pub(super) fn address(host: usize) -> IpAddr {
 pub(super) struct Simulation {
     pub(super) lan: Lan,
     pub(super) kernels: Arc<[Kernel]>,
-    /// The seeds of the agents that are started or reloaded from now on. At first, hosts 0 and 1.
+    /// The setting `seeds` (the hosts to contact first) for agents that are started or reloaded from now on. Initially
+    /// it lists hosts 0 and 1.
     pub(super) seeds: Vec<IpAddr>,
     names: Vec<Names>,
     agents: BTreeMap<usize, RunningAgent>,
     directory: TempDir,
-    /// How many agents were started.
+    /// How many agents were started. The count gives each agent's Unix socket a unique name.
     starts: usize,
 }
 
@@ -72,7 +74,7 @@ struct RunningAgent {
     task: JoinHandle<()>,
     client: Client,
     signals: mpsc::UnboundedSender<Signal>,
-    /// Stops the main loop until a time.
+    /// Sending an instant on this channel suspends the agent's main loop until that instant.
     stalls: mpsc::UnboundedSender<Instant>,
 }
 
@@ -111,7 +113,8 @@ impl Simulation {
         let kernels = self.kernels.clone();
         let names = self.names[host].clone();
         let machine = Box::new(SimulatedMachine { host, lan, kernels, names });
-        // A child process of another test may hold the lock of the previous socket until it executes its binary.
+        // Use a new socket path for each start, because the previous path's lock file may still be locked. If a
+        // parallel test forks, its child inherits the lock and holds it until execve(2).
         self.starts += 1;
         let socket = self.directory.path().join(format!("{}.sock", self.starts));
         let (signals, received) = mpsc::unbounded_channel();
@@ -145,6 +148,7 @@ impl Simulation {
         agent.task.abort();
         assert!(agent.task.await.is_err_and(|error| error.is_cancelled()), "the agent of host{host} has ended");
         self.kernels[host].state().listeners.clear();
+        // End any stall, so that it does not delay the packets of the host's next agent.
         self.lan.stall(address(host), Instant::now());
     }
 
@@ -177,7 +181,7 @@ impl Simulation {
         self.names[host] = Names::default();
     }
 
-    /// Cuts the paths between the hosts that `is_apart` selects and the others, and repairs all other paths.
+    /// Splits the network in two: the hosts for which `is_apart` is true, and the rest. Replaces any earlier partition.
     pub(super) fn partition(&self, is_apart: impl Fn(usize) -> bool) {
         for one in 0..self.kernels.len() {
             for other in 0..one {
@@ -215,7 +219,7 @@ impl Simulation {
         expected
     }
 
-    /// Describes the first host with an agent whose tables are not exactly the endpoints of the others.
+    /// Compares each running agent's tables with the other hosts' endpoints, and describes the first mismatch.
     pub(super) fn difference(&self) -> Option<String> {
         self.agents.keys().find_map(|&host| {
             let networks: BTreeSet<Vni> = self.kernels[host].networks();

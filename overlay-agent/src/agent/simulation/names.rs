@@ -1,4 +1,5 @@
-//! The files of the DNS server on a simulated host. The containers have only the names in the aliases of their links.
+//! Keeps the container DNS files of a simulated host in memory. Only remote containers are stored: the simulation does
+//! not run the plugin `dnsname`, which writes the names of local containers.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
@@ -10,10 +11,11 @@ use model::KernelError;
 
 use crate::names::NameFiles;
 
-/// The host, the id and the address of each container on another host.
+/// The lines of a network's DNS files. Each has a remote host's tunnel address, a container id, and that container's
+/// address.
 type Lines = HashSet<(IpAddr, String, IpAddr)>;
 
-/// The lines of each network. Clones share the same files.
+/// The DNS files of one host, by network name. Clones share the same files.
 #[derive(Clone, Default)]
 pub(super) struct Names(Rc<RefCell<BTreeMap<String, Lines>>>);
 

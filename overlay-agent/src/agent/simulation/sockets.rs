@@ -1,4 +1,7 @@
 //! The sockets for pings and port tests on a simulated host.
+//!
+//! In a port test, an agent sends UDP packets to another host's VXLAN port, where that host's agent reads them from a
+//! raw socket.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +19,7 @@ use crate::transport::lan::{Inbox, Lan};
 
 /// The MTU of each host's interface.
 const MTU: u16 = 1500;
-/// An IPv4 header. The probes read only its length.
+/// A dummy IPv4 header. Only the first byte matters: 0x45 means version 4 and a header length of 20 bytes.
 const IP_HEADER: [u8; 20] = [0x45; 20];
 
 /// Opens the sockets of a host.
@@ -44,9 +47,12 @@ impl Sockets {
         Box::new(Socket { sockets: self.clone(), protocol, peer: OnceLock::new(), inbox: Arc::default() })
     }
 
-    /// Returns the host that receives a packet of a size to its address, or to its gateway behind a bridge.
+    /// Returns the index of the host that receives a packet of `size` bytes for the address `to`, or `None` if the
+    /// packet is dropped. With a `bridge`, `to` is a gateway address in that bridge's overlay; otherwise it is an
+    /// underlay address.
     fn route(&self, to: IpAddr, bridge: Option<u32>, mut size: usize) -> Option<usize> {
         let IpAddr::V4(ip) = to else { return None };
+        // The host with index N has the gateway 10.VNI.(N + 1).1 and the underlay address 192.0.2.(N + 1).
         let host = usize::from(ip.octets()[if bridge.is_some() { 2 } else { 3 }]).checked_sub(1)?;
         let own = &self.kernels[self.host];
         let other = self.kernels.get(host)?;
@@ -73,6 +79,7 @@ impl Sockets {
         let lan = &self.lan;
         let own = address(self.host);
         let other = address(host);
+        // The reply is the request with ICMP type 0 (echo reply).
         let reply = [&IP_HEADER[..], &[0], &request[1..]].concat();
         for arrival in lan.arrivals(own, other, lan.when_running(own, Instant::now())) {
             for back in lan.arrivals(other, own, arrival) {
@@ -81,8 +88,9 @@ impl Sockets {
         }
     }
 
-    /// Passes a UDP packet for the VXLAN port of another host to its raw sockets.
+    /// Delivers a UDP packet to the raw sockets of the host at `to`, unless that host's firewall drops VXLAN packets.
     fn send_udp(&self, payload: &[u8], to: SocketAddr) {
+        // In the UDP header, only the destination port is set.
         let packet = [&IP_HEADER[..], &[0; 2], &to.port().to_be_bytes(), &[0; 4], payload].concat();
         let Some(host) = self.route(to.ip(), None, packet.len()) else { return };
         let state = self.kernels[host].state();

@@ -52,6 +52,7 @@ pub(in crate::cluster) enum Written {
 pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
     port: Port,
+    /// The instance's id in datagrams: 0 for the cluster's membership, or a network's VNI.
     number: u32,
     /// The hosts that have written entries since the last call of [`Instance::take_changed_hosts`].
     changed_hosts: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -77,7 +78,8 @@ impl Instance {
             seed_nodes: vec![],
             // chitchat's failure detector only selects gossip partners; the agent decides itself which hosts are down.
             // The detector adapts to the message rate, so it could mistake a normal pause after a burst for a failure.
-            // These values keep its timeout at ten gossip intervals or more.
+            // The arguments are the phi threshold, the number of samples, the maximum and initial heartbeat intervals,
+            // and how long dead nodes are kept. They keep the detector's timeout at ten gossip intervals or more.
             failure_detector_config: FailureDetectorConfig::new(15.0, 10, interval * 10, interval * 2, GRACE_PERIOD),
             marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
@@ -99,7 +101,7 @@ impl Instance {
         Ok(Self { chitchat, port, number, changed_hosts, started: Instant::now(), _listener: listener })
     }
 
-    /// Returns the random number that distinguishes this instance from earlier instances on this host.
+    /// Returns the random id that distinguishes this instance from earlier instances on this host.
     pub(in crate::cluster) fn generation(&self) -> u64 {
         self.chitchat.chitchat_id().generation_id
     }
@@ -167,6 +169,7 @@ fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Wri
         return Written::Nothing;
     }
 
+    // chitchat ignores a write that does not change the value, so give `END` a new value each time.
     state.set(END, state.max_version() + 1);
     match encode_changes(state, version) {
         Some(message) if !is_first => Written::Changes(message),

@@ -36,7 +36,8 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
-    /// Whether there are other hosts, and all their states have arrived.
+    /// Whether other agent processes are known, and each has sent a complete state, is still joining, or has stopped
+    /// sending heartbeats.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
@@ -63,6 +64,8 @@ struct Clock {
 }
 
 impl Clock {
+    /// Adds the time since the last call. Calls come every `CHECK_INTERVAL`, so a much longer gap means that the
+    /// process was suspended, and is capped.
     fn advance(&mut self) {
         let now = Instant::now();
         self.now += (now - self.last).min(CHECK_INTERVAL * 2);
@@ -70,7 +73,7 @@ impl Clock {
     }
 }
 
-/// When heartbeats of a host have arrived, directly or relayed.
+/// When heartbeats of a host have arrived, directly or relayed. The times are readings of `Clock`.
 #[derive(Default)]
 struct Contact {
     last_heartbeat: Duration,
@@ -162,8 +165,8 @@ impl Replicas {
         }
     }
 
-    /// Copies the hosts and their networks from chitchat. Returns whether anything has
-    /// changed.
+    /// Copies the hosts and their networks from chitchat's `states`, except this process's own state, which has
+    /// `own_generation`. Returns whether anything has changed.
     pub(in crate::cluster) fn copy_hosts(
         &mut self,
         states: &BTreeMap<ChitchatId, NodeState>,
@@ -172,6 +175,8 @@ impl Replicas {
         self.clock.advance();
         self.has_all_states = states.len() > 1;
 
+        // After an agent's restart, chitchat has several states for one address. Select the state with the highest
+        // epoch (restart counter), and then the latest heartbeat.
         let mut newest: BTreeMap<SocketAddr, ((u64, Duration), &ChitchatId, &NodeState)> = BTreeMap::new();
         for (id, state) in states.iter().filter(|(id, _)| id.generation_id != own_generation) {
             let address = id.gossip_advertise_addr;
@@ -218,6 +223,8 @@ impl Replicas {
         last.arrived
     }
 
+    /// Replaces the copy of one host if `state` is complete and has changed, and returns whether it did. The host's
+    /// endpoints are carried over, because `copy_endpoints` updates them separately.
     fn copy_host(&mut self, id: &ChitchatId, state: &NodeState) -> bool {
         let address = id.gossip_advertise_addr;
         let source = Source { generation: id.generation_id, version: state.max_version() };

@@ -58,7 +58,7 @@ impl Schedule {
         }
     }
 
-    /// Waits for the next timer, or until `wake` is notified. Cancel safe.
+    /// Waits for the next timer, or until `wake` is notified. Returns at once if `checked` is `None`. Cancel safe.
     pub(in crate::cluster) async fn wait(&mut self) {
         if self.checked.is_some() {
             tokio::select! {
@@ -91,6 +91,7 @@ impl Schedule {
         self.needs_write && self.next_write <= Instant::now()
     }
 
+    /// Records that a write begins now, and sets the earliest time of the next write.
     pub(in crate::cluster) fn begin_write_interval(&mut self) {
         // An urgent write announces a new container's address. The container's names and ports will follow in a moment,
         // so shorten the pause before the next write.

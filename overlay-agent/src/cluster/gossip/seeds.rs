@@ -29,7 +29,8 @@ pub(in crate::cluster) struct Seeds {
 }
 
 impl Seeds {
-    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped.
+    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped. `hosts`
+    /// is the gossip instance for the cluster's membership.
     pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());
@@ -61,7 +62,7 @@ impl Seeds {
     }
 }
 
-/// A seed whose name was resolved.
+/// The last known address of a seed, and the schedule of its DNS lookups.
 struct Seed {
     address: Option<SocketAddr>,
     /// When the seed's name is resolved again if the seed does not answer.
@@ -105,7 +106,7 @@ async fn contact_seeds(
         }
 
         addresses.send_replace(seeds.iter().map(|(name, seed)| (name.clone(), seed.address)).collect());
-        // A new list of seeds ends the pause. An error means that the cluster was dropped.
+        // A new list of seeds ends the pause. An error means that `Seeds` was dropped.
         if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, configured.changed()).await {
             return;
         }

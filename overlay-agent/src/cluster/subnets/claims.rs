@@ -6,6 +6,9 @@
 //! subnet, the earlier claim wins. If both claims are new, the lower host id wins. The loser takes the next free
 //! subnet. So two hosts can use the same subnet only during a network partition. Afterwards, the loser gets another
 //! subnet for its new containers.
+//!
+//! `Claim::subnets` maps each host subnet to the Unix time since which it is in use (`since`), or to `None` while the
+//! claim is new. `host_prefixes` maps each divided subnet to the prefix length of its host subnets.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -38,7 +41,7 @@ pub(in crate::cluster) struct Claims {
     announced: HashMap<(Vni, IpNet), Instant>,
 }
 
-/// This host's reservation of host subnets in one network, with the time of last use from which it expires.
+/// This host's reservation of host subnets in one network, which expires 30 days after its last use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
@@ -116,6 +119,7 @@ impl Claims {
         competition: &Competition<'_>,
     ) -> Result<bool, Exhausted> {
         let before = self.get(check.vni).cloned();
+        // Update the definition from the request, but keep the fields that only the network's creator reports.
         let network = OverlayDefinition {
             mtu: before.as_ref().and_then(|claim| claim.network.mtu),
             creator: before.as_ref().and_then(|claim| claim.network.creator.clone()),
@@ -129,6 +133,7 @@ impl Claims {
         let claim = self.define(network, competition.unix_time);
 
         let fixed = check.fixed_subnets();
+        // Release the host subnets that do not fit the configuration any more.
         claim.subnets.retain(|host_subnet, _| {
             let division = check.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
             division.is_some_and(|(_, prefix)| *prefix == host_subnet.prefix_len()) || fixed.contains(host_subnet)
@@ -155,6 +160,7 @@ impl Claims {
                 continue;
             }
 
+            // Try first the host subnet that the last bits of this host's tunnel address select.
             let preferred = preferred_host_subnet(subnet, prefix, check.local);
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
@@ -309,6 +315,8 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
+                // A host without a claim may still use the host subnet that 0.1.0-beta derives from its address. That
+                // host cannot yield, so it gets the earliest possible time, 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of(host, 0));

@@ -31,6 +31,8 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;
 
     let IpNet::V4(range) = ingress_addresses(Family::V4) else { return None };
+    // An ingress address consists of the fixed prefix `range`, `bits` bits with the host subnet's index, and the
+    // container's index.
     let length = range.prefix_len() + bits;
     let number = number(host_subnet) & ((1 << bits) - 1);
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | number << (32 - length)), length).ok()
