@@ -17,6 +17,7 @@ use crate::published_ports::CurrentNetworks;
 /// The running plugin processes and the cached lookups that the plugin calls of one command share.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
+    /// The cached network configurations, from which CHECK and REPAIR get the current `acceptPublishedPorts`.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
@@ -36,6 +37,8 @@ impl Batch {
         let process = self.processes.entry(program.to_owned()).or_insert_with(|| start(program));
         let variables: Map<String, Value> =
             variables.iter().map(|&(name, value)| (name.to_owned(), Value::from(value))).collect();
+        // A request is two lines of JSON: the `CNI_*` variables, and the plugin's stdin. The reply is the exit status,
+        // a space, and the plugin's stdout.
         let reply = process.as_mut()?.ask(&format!("{}\n{request}\n", Value::Object(variables))).unwrap_or_default();
 
         match reply.split_once(' ') {

@@ -1,7 +1,7 @@
 //! The attachments that libcni saves in `/var/lib/cni/results`, one file for each.
 //!
-//! The files have libcni's names and format. So `cnm` can detach what podman, cnitool and other users of libcni have
-//! attached, and they can detach what `cnm` has attached.
+//! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
+//! users of that library have attached, and those programs can detach what `cnm` has attached.
 
 use std::fs;
 use std::io;
@@ -21,8 +21,9 @@ use system::file::{self, Access, Durability};
 /// The value of `kind` in the files.
 const KIND: &str = "cniCacheV1";
 
-/// The capability key that marks a container which Docker is still starting. Its value is the deadline of the start, in
-/// Unix time. The key is not passed to plugins.
+/// The key in `Attachment::capabilities` that cnm's Docker driver sets while Docker is still starting the container.
+/// Its value is a deadline in Unix time. Until then, a missing network namespace does not mean that the container was
+/// deleted. The key is not passed to plugins.
 pub const STARTING_UNTIL: &str = "dockerStartingUntil";
 
 /// How long Docker may need from one step of a container's start to the next one.
@@ -106,7 +107,8 @@ impl Attachment {
         }
 
         let config = BASE64.decode(content.config.unwrap_or_default()).map_err(|error| format!("config: {error}"))?;
-        // libcni before 1.2 (podman and containerd of Debian 12) does not save the path, but most results contain it.
+        // libcni before 1.2 (podman and containerd of Debian 12) does not save the namespace's path, but most results
+        // contain that path in `sandbox`.
         let netns = content.netns.or_else(|| netns_of_result(content.result.as_ref()?)).unwrap_or_default();
         Ok(Self {
             network: content.network_name,

@@ -13,8 +13,8 @@ use crate::id::{is_prefix_of, short_id};
 use crate::metadata::Metadata;
 use crate::plugin_kind::PluginKind;
 
-/// The networks that Docker creates on each host. They exist without a file, but a file with the same name replaces
-/// them.
+/// cnm's built-in networks, modelled on the three that Docker has on each host. They exist without a file. A file that
+/// defines a network with the same name replaces the built-in network.
 const BUILT_IN: [&str; 3] = [
     include_str!("../../../conf-examples/bridge.conflist"),
     include_str!("../../../conf-examples/host.conflist"),
@@ -158,6 +158,7 @@ impl NetworkConfig {
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
+        // The file name `saved` is a dummy: the parser uses only the path's directory, to find the plugin files.
         Ok(Self { file: PathBuf::new(), ..read(bytes, &directory.join("saved"))? })
     }
 
@@ -235,7 +236,7 @@ pub struct Directory {
     pub invalid_files: Vec<(PathBuf, String)>,
 }
 
-/// Finds a network by its name, or by a prefix of its id, if no other network's id has the same prefix.
+/// Finds the network whose name is `argument`, or else the only network whose id starts with `argument`.
 pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     networks.iter().find(|network| network.name == argument).or_else(|| {
         let mut by_id = networks.iter().filter(|network| is_prefix_of(argument, &network.metadata.id));

@@ -13,8 +13,8 @@ use crate::sandbox::short_name;
 
 /// The `CNI_ARGS` key in which `cnm` passes a sandbox's name to the plugins. podman uses the same key.
 pub const POD_NAME: &str = "K8S_POD_NAME";
-/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm also uses it for the id of a Docker container, because
-/// Docker's endpoints have their own ids.
+/// The `CNI_ARGS` key with the id of a Kubernetes sandbox. cnm also uses the key for the id of a Docker container,
+/// because with Docker, `CNI_CONTAINERID` holds the id of the endpoint instead.
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// Returns the value of a key in an attachment's `CNI_ARGS`.

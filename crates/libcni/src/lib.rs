@@ -1,5 +1,5 @@
-//! What a container runtime does, like Go's libcni: reads network configurations, calls their plugins, and saves the
-//! results.
+//! This crate does the runtime's part of CNI, like Go's libcni: it reads network configurations, calls their plugins,
+//! and saves the results.
 //!
 //! This crate does not parse command lines, and does not know how podman and Docker store their networks.
 

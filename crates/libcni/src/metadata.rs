@@ -1,5 +1,5 @@
-//! What a network's file contains besides the plugins: its id, labels and options, as podman 4, nerdctl and `cnm` write
-//! them.
+//! Reads a network's id, labels and options from its configuration file. podman 4, nerdctl and `cnm` store them there
+//! in keys that CNI does not define.
 
 use std::collections::BTreeMap;
 

@@ -14,8 +14,8 @@ const CONTAINERS_PER_THREAD: usize = 50;
 /// The maximum number of threads. More threads would mostly wait for kernel locks and for `cnm-resolver`.
 const MAX_THREADS: usize = 4;
 
-/// Calls `work` for each container with a [batched](Runtime::batched) runtime, and shows the progress. The calls begin,
-/// and the results are returned, in the order of `containers`.
+/// Calls `work` for each container, and shows the progress. `work` gets a [batched](Runtime::batched) runtime, which
+/// reuses its plugin processes. The calls begin in the order of `containers`, and the results have that order, too.
 pub fn visit<T: Sync, R: Send>(runtime: &Runtime, containers: &[T], work: impl Fn(&Runtime, &T) -> R + Sync) -> Vec<R> {
     let processors = thread::available_parallelism().map_or(1, NonZero::get);
     let threads = (containers.len() / CONTAINERS_PER_THREAD).min(processors).min(MAX_THREADS);

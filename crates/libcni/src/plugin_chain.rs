@@ -77,6 +77,8 @@ impl<'a> PluginChain<'a> {
         if let Some(result) = prev_result {
             request["prevResult"] = json!(result);
         }
+        // Nomad kills a container whose CHECK fails, so cnm's plugins check only the essentials of a Nomad container.
+        // `ALL_PROBLEMS` requests the full check.
         if self.attachment.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
         }
@@ -88,9 +90,11 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Returns the request for ADD: [`PluginChain::request`] plus up to two cnm-specific keys. One makes `portmap` fail
-    /// if it cannot publish a port. The other, for Docker and podman, keeps a static IP from moving the position at
-    /// which `host-local` searches for the next free address.
+    /// Returns the request for ADD: [`PluginChain::request`] plus up to two cnm-specific keys.
+    ///
+    /// `STRICT_PORTS` makes `portmap` fail if it cannot publish a port. `KEEP_NEXT_ADDRESS` is for Docker and podman:
+    /// `host-local` normally continues its search after the last assigned address, and with this key a requested
+    /// address does not count as the last one.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {

@@ -1,7 +1,7 @@
 //! Chooses between cnm's plugins and other projects' plugins of the same names.
 //!
-//! The first plugin in `CNI_PATH` is executed, except for a network that needs cnm: an overlay, or a network with a
-//! [key that only cnm has](own_keys).
+//! Normally, the first binary with the plugin's name in `CNI_PATH` is executed. But cnm's plugins take precedence for
+//! an overlay, and for a network with a [key that only cnm has](own_keys).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -133,8 +133,9 @@ impl Runtime {
     /// Whether a file is one of cnm's plugins.
     fn is_own_program(&self, program: &Path) -> bool {
         let Ok(metadata) = program.metadata() else { return false };
-        // All of cnm's plugins are copies or links of one binary. So first compare the file with the `vxlan-overlay`
-        // next to it, which is faster than executing the plugin to ask for its keys.
+        // All of cnm's plugins are copies or links of one binary. So first compare the file's size and modification
+        // time with the `vxlan-overlay` next to it. The slower test executes the plugin to list its configuration keys,
+        // which only cnm's plugins can do.
         let unique = program.with_file_name(UNIQUE_PLUGIN).metadata();
         let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
         is_copy || self.keys_of_program(program).is_some()

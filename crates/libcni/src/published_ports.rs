@@ -1,4 +1,5 @@
-//! Applies the current value of a network's `acceptPublishedPorts` to its running containers.
+//! Applies the current value of a network's `acceptPublishedPorts` to its running containers. This key of the plugin
+//! `firewall` decides whether cnm adds accept rules for published ports to another firewall, like ufw.
 //!
 //! The kernel has one set of accept rules per network. If CHECK and REPAIR got the value that was saved with each
 //! container, repairing an old container would undo a later change of the key.
@@ -93,8 +94,8 @@ impl CurrentNetworks {
     }
 }
 
-/// Records the network's `acceptPublishedPorts` in [`APPLIED_VALUES`]. Creates no file as long as the value equals
-/// `saved_value`, with which a container was connected.
+/// Records the network's `acceptPublishedPorts` in [`APPLIED_VALUES`]. `saved_value` is the value with which the
+/// repaired container was connected. No file is created as long as both values are equal.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = setting_of(network);
     let record = record_path(network);

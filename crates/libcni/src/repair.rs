@@ -84,6 +84,8 @@ pub fn repair(
         return Ok(report);
     }
 
+    // Replace the saved `acceptPublishedPorts` with the network's current value. All containers of a network share its
+    // accept rules, so the saved value would undo a later change of the key.
     let saved_value = setting_of(&network);
     let certainty = runtime.update_published_ports(&mut network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
@@ -116,6 +118,8 @@ pub fn repair(
             continue;
         }
         if is_own {
+            // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
+            // container's namespace.
             request[OWN_IPAM_ONLY] = true.into();
             request[HOST_ONLY] = (mode == RepairMode::HostOnly).into();
         } else if mode == RepairMode::HostOnly {
@@ -210,8 +214,8 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     Ok(None)
 }
 
-/// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, if that has failed. It is returned as
-/// repaired once a second CHECK succeeds.
+/// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded.
+/// Returns `difference` if a second CHECK confirms the repair.
 fn repair_plugin(
     chain: &PluginChain<'_>,
     plugin: &Plugin,

@@ -190,7 +190,8 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Gives a saved configuration the [current value](crate::published_ports) of `acceptPublishedPorts`.
+    /// Replaces `acceptPublishedPorts` in `network`, a configuration that was saved with an attachment, with the
+    /// network's [current value](crate::published_ports). Returns whether that value may be outdated.
     pub fn update_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),

@@ -1,4 +1,5 @@
-//! The SANDBOX argument: the network namespace of a container, given by its name in `/run/netns` or by its path.
+//! Resolves the argument SANDBOX of commands like `cnm connect`. A sandbox is a container's network namespace, given by
+//! its name in `/run/netns` or by its path.
 
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};

@@ -76,7 +76,8 @@ pub(crate) enum Probe {
     Fine,
     /// The daemon has exited without deleting its socket.
     Killed,
-    /// The daemon did not answer, so the probe has killed it. The next CHECK or REPAIR starts a new daemon.
+    /// The daemon did not answer, so the probe has killed it. A plugin starts a new daemon during its next CHECK or
+    /// REPAIR.
     Hung,
 }
 

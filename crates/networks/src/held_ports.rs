@@ -88,8 +88,8 @@ pub(crate) fn waiting(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usiz
     indexes
 }
 
-/// Whether several containers of a network can publish the same host port. They can if `portmap` has `ingress`,
-/// `conditionsV4` or `conditionsV6`.
+/// Whether several containers of a network can publish the same host port. They can if `portmap` has `ingress`, which
+/// load-balances the port, or `conditionsV4` or `conditionsV6`, which forward only matching packets.
 pub(crate) fn shares_ports(network: &NetworkConfig) -> bool {
     network.portmaps().any(|portmap| portmap.has_ingress() || portmap.has_conditions())
 }

@@ -19,7 +19,8 @@ pub fn driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Whether the network is the routed pod network of a Kubernetes node.
+/// Whether the network is cnm's Kubernetes pod network in its routed form: `ptp` connects the pods, and the node has
+/// routes to the other nodes' pods.
 pub(crate) fn has_pod_routes(network: &NetworkConfig) -> bool {
     network.name == pod_routes::NETWORK && network.main_plugin().kind() == PluginKind::Ptp
 }
@@ -59,8 +60,8 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Returns the bridge through which the host routes a network's packets, or the prefix `veth` for `ptp`. `None` if the
-/// host does not route them.
+/// Returns the name of the bridge through which the host routes a network's packets. `ptp` has no bridge, so for it the
+/// result is `veth`, the common prefix of its host interfaces. `None` if the host does not route the packets.
 pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
     if network.main_plugin().kind() == PluginKind::Ptp {
         return Some("veth".into());

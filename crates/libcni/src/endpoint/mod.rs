@@ -68,7 +68,8 @@ pub struct Endpoint {
     /// The host's end of the veth pair, or else the link in the sandbox, with its location. `None` unless the link was
     /// identified with certainty.
     pub link: Option<(Netns, Link)>,
-    /// Whether a container may still use the endpoint's addresses. True in case of doubt.
+    /// Whether a container may still use the endpoint's addresses. True in case of doubt, because `cnm prune` releases
+    /// the addresses otherwise.
     pub is_in_use: bool,
 }
 
@@ -146,12 +147,15 @@ impl Locator {
         }
 
         let saved = kernel.has_sandbox().then(|| Namespace::of(&attachment.netns, kernel)).transpose()?;
+        // A link without a veth peer on the host, like a macvlan, carries cnm's mark inside the sandbox.
         if !traces.had_veth {
             let in_saved_netns = saved.as_ref().and_then(|namespace| traces.find_marked(namespace));
             if let Some(marked) = in_saved_netns.or_else(|| self.search(|namespace| traces.find_marked(namespace))) {
                 return Ok(marked);
             }
         }
+        // No link has the mark. Look for a link that resembles the saved result: first at the saved path, then in all
+        // other namespaces.
         if let Some(namespace) = &saved
             && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
         {
@@ -173,6 +177,7 @@ impl Locator {
         veth: Link,
         mut endpoint: Endpoint,
     ) -> Result<Endpoint, KernelError> {
+        // For a veth, `parent_netns` is the nsid of the namespace that contains the peer.
         let id = veth.parent_netns;
         endpoint.link_state = state_of_veth(&veth, attachment);
         endpoint.netns_id = id;
@@ -184,9 +189,12 @@ impl Locator {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
+                // The peer's namespace has no process, and the saved path is deleted or belongs to a reused PID. Only
+                // an open file descriptor or another bind mount can still keep that namespace alive.
                 endpoint.forget_netns();
                 endpoint.is_in_use = id.is_none_or(|id| self.is_live(kernel, id));
             } else if endpoint.link_state == LinkState::Marked {
+                // The named namespace at the saved path still exists, but the peer has left it.
                 endpoint.link_state = LinkState::Moved;
             }
         }
@@ -284,6 +292,7 @@ fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     let has_other_mac = attachment.interfaces().any(|(name, mac, _)| name == veth.name && mac != veth.mac);
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;
+    // DEL moves a link to the link group `leaving_group` before it deletes the link.
     if is_from_later_add || veth.group == leaving_group(&owner.network) {
         LinkState::Leaving
     } else {

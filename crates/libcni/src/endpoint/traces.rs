@@ -67,6 +67,7 @@ impl<'a> Traces<'a> {
             if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
+            // The match is uncertain. An empty path keeps DEL out of a namespace that may be another container's.
             let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
@@ -76,8 +77,8 @@ impl<'a> Traces<'a> {
     /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
     /// link's sandbox.
     ///
-    /// With Multus, a different alias proves nothing, because Multus calls cnm with another network name than the
-    /// runtime has saved.
+    /// A different alias counts only if the saved attachment shows a known driver or a veth of cnm. A meta plugin like
+    /// Multus calls cnm with another network name than the runtime has saved, so there the alias always differs.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -92,6 +93,7 @@ impl<'a> Traces<'a> {
     /// runtime's mount namespace.
     pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
         let path = &self.attachment.netns;
+        // A path outside of `/proc` and `/run` is taken to exist only in the runtime's mount namespace.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,

@@ -55,7 +55,7 @@ fn read_bits(conf: &Node<'_>, key: &str) -> Option<u64> {
 }
 
 impl PortmapConf<'_> {
-    /// The host's address for published ports that name no address.
+    /// The host address at which a port is published if its mapping has no `hostIP`.
     pub fn default_host_ip(&self) -> Option<IpAddr> {
         self.0.ip("defaultHostIP").ok()?
     }

@@ -9,7 +9,8 @@ use ipnet::IpNet;
 use crate::configuration::{NetworkConfig, Plugin};
 use crate::plugin_kind::PluginKind;
 
-/// The key of `host-local` with the names and addresses of `--aux-address`.
+/// The `host-local` key that stores `--aux-address`: the names and addresses of other machines in the subnet. No
+/// container gets these addresses.
 pub const AUX_ADDRESSES: &str = "auxiliaryAddresses";
 
 /// The object `ipam` in a plugin's configuration.

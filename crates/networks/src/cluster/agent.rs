@@ -47,7 +47,8 @@ pub fn status_with_json() -> Result<(Status, Value), Error> {
     parse_status(require(&Request::Status {})?)
 }
 
-/// Like [`status`], but first lets the agent test the ports of all hosts, if the agent can do that.
+/// Like [`status`], but the agent first sends test packets to the other hosts' UDP ports. Falls back to the plain
+/// status if that request fails.
 pub fn examine_hosts() -> Result<Status, Error> {
     let Ok(json) = ask(&Request::Examine {}) else { return status() };
     let (status, _) = parse_status(json)?;
@@ -56,7 +57,8 @@ pub fn examine_hosts() -> Result<Status, Error> {
 
 /// Parses the agent's status. Adds a problem to the status and to its JSON if the agent is outdated.
 fn parse_status(mut json: Value) -> Result<(Status, Value), Error> {
-    // COMPAT(0.1.0-beta): that version's agent does not report a firewall layout.
+    // COMPAT(0.1.0-beta): that version's agent omits `firewallLayout`, the layout version of the nftables tables that
+    // the agent uses. A missing or lower version shows that the agent was not restarted after an upgrade.
     if json["firewallLayout"].as_u64().unwrap_or_default() < FIREWALL_LAYOUT.into()
         && let Some(problems) = json["problems"].as_array_mut()
     {

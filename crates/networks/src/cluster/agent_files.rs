@@ -22,7 +22,8 @@ struct Configuration {
     seeds: Option<Spanned<Value>>,
 }
 
-/// Writes the configuration of a host that joins with a token.
+/// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents' port
+/// and the seeds.
 pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
     write(&configuration(token))
 }
@@ -83,7 +84,8 @@ fn claims() -> impl Iterator<Item = (PathBuf, String)> {
         .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))
 }
 
-/// Returns the path and JSON of each readable state file of the agent.
+/// Returns the path and JSON of each readable state file of the agent. The agent writes to the fallback directory in
+/// `/run` when it cannot write to its normal directory.
 fn saved_files() -> impl Iterator<Item = (PathBuf, Value)> {
     let entries = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().flat_map(fs::read_dir).flatten();
     entries
@@ -108,7 +110,7 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
 
 /// Returns the configuration `text` with the missing `seeds` added, or `None` if the text cannot be parsed.
 ///
-/// New seeds are appended, because the route to the first seed selects this host's address.
+/// New seeds go to the end, because the agent advertises the source address of its route to the first seed.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old_seeds) = toml::from_str::<Configuration>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));

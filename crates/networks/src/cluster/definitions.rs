@@ -23,14 +23,15 @@ use crate::new_network::options::names_of;
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::properties::is_internal;
 
-/// The names of the option for the MTU.
+/// The two names of the driver option that sets the MTU.
 pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 
 /// The agent's response to `Find`, `Define` and `Forget`.
 #[derive(Deserialize)]
 struct NetworkResponse {
     network: Option<OverlayDefinition>,
-    /// Whether this host must create the network with exactly the cluster's definition.
+    /// Whether this host must create the network with exactly the cluster's definition. A host that has removed the
+    /// network may create it again with other settings.
     #[serde(default)]
     binding: bool,
 }
@@ -94,7 +95,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Fills in the default `hostPrefix` of each subnet. A definition whose options are unknown stays unchanged.
+/// Fills in each subnet's default `hostPrefix`, the prefix length of its host subnets. A definition without `options`
+/// stays unchanged: it comes from a hand-written file, or from a version before 0.3.0.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if network.options.is_none() {
         return network;
@@ -162,6 +164,7 @@ pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
         new.labels = flags.labels.into_iter().chain(std::mem::take(&mut new.labels)).collect();
     }
 
+    // Only values that differ from the defaults become options. The default VNI is a hash of the network's name.
     if network.vni != derived_vni(&network.name) {
         set_missing_option(new, "vni", network.vni.to_string());
     }
@@ -248,6 +251,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     // neither, so generate the configuration that another host would get, and compare the plugins.
     let copy =
         to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() }).conflist().ok()?;
+    // An IP address as `underlay` is valid only on this host, unlike an interface name.
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }

@@ -164,7 +164,8 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Whether [`join`] has written the configuration with this token, and no other host has ever answered.
+/// Whether the agent's configuration is left from a [`join`] to which no other host has ever answered. `current_token`
+/// holds the port and the keys of that configuration.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
         || agent::ask::<Status>(&Request::Status {}).is_ok_and(|status| !status.hosts.is_empty());
@@ -302,6 +303,7 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
         })?;
         // `systemctl start` returns when the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
+        // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {

@@ -17,14 +17,15 @@ pub(crate) fn is_replaceable(network: &NetworkConfig) -> bool {
     network.name == NAME && network.is_built_in()
 }
 
-/// If the built-in network `bridge` overlaps one of the host's subnets, makes a plugin's error advise
-/// `cnm network create --subnet`. The plugin's own advice does not help, because a built-in network has no file to
-/// edit.
+/// Replaces the advice in a plugin's `error` if `network` is the built-in `bridge` and overlaps one of the host's
+/// subnets. The new advice is `cnm network create --subnet`, because a built-in network has no file to edit.
 pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
     if !is_replaceable(network) {
         return error;
     }
     let mut used = of_host().unwrap_or_default();
+    // Ignore the addresses and routes of the network's own bridge. `user` is a description that ends with the link's
+    // name, like `address 10.0.0.1/24 of eth0`.
     used.retain(|subnet| !subnet.user.ends_with(&format!(" {LINK}")));
     match network.ip_subnets().iter().find_map(|subnet| find_overlap(&used, subnet)) {
         Some(other) => error.with_details(format!(

@@ -34,7 +34,8 @@ pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), Networ
     Ok(())
 }
 
-/// Fails if the host lacks the `address` in a `key` of the network. `effect` is the consequence, for the message.
+/// Fails if the host lacks `address`, the value of the network's configuration key `key`. `effect` describes the
+/// consequence in the error message.
 fn check_address(
     network: &NetworkConfig,
     key: &str,

@@ -26,6 +26,7 @@ use crate::properties::forwarding_device;
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
+    // If the host routes the network's packets, its firewall settings must be valid. They are read only to check that.
     if is_root() && forwarding_device(network).is_some() {
         FirewallSettings::read()?;
     }
@@ -49,6 +50,7 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     for plugin in &network.plugins {
         match request_of_1_1_0(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
+                // Also ask for the problems that let ADD succeed, but limit the containers' connectivity.
                 request[ALL_PROBLEMS] = true.into();
                 runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
             }
@@ -72,6 +74,7 @@ pub(crate) fn request_of_1_1_0(
 ) -> Result<Option<Value>, Error> {
     let mut request = plugin.request(network);
     if runtime.is_own_plugin(&plugin.name) {
+        // This key makes cnm's plugin skip a third-party IPAM plugin.
         request[OWN_IPAM_ONLY] = true.into();
     }
     let version = network.known_version()?;

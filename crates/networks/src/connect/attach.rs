@@ -31,8 +31,9 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
     }
 
-    /// Like [`Connector::lock`] with a shared lock, for an engine that has chosen the interface and the addresses.
-    /// Usually reads only this container's attachments, so it does not get slower with more containers.
+    /// Like [`Connector::lock`] with a shared lock, for Docker and podman. These engines choose the interface name and
+    /// the addresses, so other containers' attachments are not needed. This function usually skips their files, and so
+    /// does not get slower with more containers.
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
@@ -58,8 +59,8 @@ impl<'a> Connector<'a> {
         Ok(())
     }
 
-    /// Calls ADD, saves the result, and orders the sandbox's default routes. Then calls `finish` with the result, and
-    /// returns its value.
+    /// Calls ADD, saves the result, and orders the sandbox's default routes by `--gw-priority`. Then passes the result
+    /// to `finish`, and returns what `finish` returns.
     ///
     /// # Errors
     /// If any step fails, including `finish`. The completed steps are then undone.

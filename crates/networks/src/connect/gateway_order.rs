@@ -3,6 +3,9 @@
 //! Each network adds a default route, and the kernel uses the route with the lowest metric. A newly connected network
 //! gets the highest metric. Reordering only ever raises metrics: the plugins' CHECK tolerates a higher metric than ADD
 //! has set, so it does not report the reordered routes as damage.
+//!
+//! In the code, a route's field `priority` is its metric (the lowest wins), not the gateway priority (the highest
+//! wins).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

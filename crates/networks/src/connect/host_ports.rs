@@ -23,8 +23,8 @@ const DNS_PORT: u16 = 53;
 /// `held` lists the other containers' ports, because `portmap` sees only the ports in its own firewall backend.
 /// `default` is the network's address for mappings without `hostIP`.
 pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): the resolver listens on the gateway addresses only for containers that this release
-    // connected. Those sockets must not prevent publishing port 53.
+    // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
+    // their gateway addresses. Those sockets must not prevent publishing port 53.
     let resolver = dns::gateways()?;
     for mapping in mappings.as_array().into_iter().flatten() {
         // Skip invalid values here: `portmap` reports them.
@@ -59,6 +59,8 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
 
         let used = match host_ip {
             Some(ip) if !ip.is_unspecified() => Some(ip).filter(|ip| is_used(*ip)),
+            // Binding the wildcard address fails if any address has a listener. Only then try each address, because a
+            // listener like 127.0.0.53 does not conflict with the published port.
             _ if [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()].into_iter().any(is_used) => {
                 let is_resolver = |ip: &IpAddr| port == DNS_PORT && resolver.contains(ip);
                 published_addresses()?.into_iter().find(|ip| !is_resolver(ip) && is_used(*ip))

@@ -1,4 +1,5 @@
-//! Recognises common mistakes, and words the advice for them.
+//! Adds advice to errors that common mistakes cause, such as swapped arguments, or a container that belongs to Docker
+//! or podman.
 
 use std::path::Path;
 
@@ -37,7 +38,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
                 "the arguments seem to be swapped; the network comes first: `cnm {command} {sandbox} {network}`"
             ));
         }
-        // The network may be one of the engine's own networks, which cnm does not list.
+        // `engine_command` returns `docker` or `podman` if that engine has the container. The network may then be one
+        // of the engine's own networks, which cnm does not list.
         if !is_sandbox_known && let Some(engine) = engine_command(sandbox) {
             let details = format!("{}. {}", missing.details, engine_advice(engine, selector, command));
             return missing.with_details(details);

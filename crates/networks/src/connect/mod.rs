@@ -1,4 +1,4 @@
-//! Connects, disconnects and checks the container that a user names.
+//! Implements `cnm connect`, `cnm disconnect` and `cnm check`, each for one container in one network.
 
 pub mod attach;
 pub mod endpoint_options;
@@ -39,7 +39,7 @@ use crate::properties::DEFAULT_IFNAME;
 use crate::trace::probes::{self, Ports};
 use crate::{held_ports, store};
 
-/// The options of `docker network connect`.
+/// The options of `cnm connect`, which are modelled on `docker network connect`.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectOptions {
     /// Requested addresses, at most one of each family.
@@ -94,6 +94,8 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.attachments)?;
     if let Some(mappings) = attachment.capabilities.get("portMappings") {
         let mut held = held_ports::list(runtime, &connector.attachments)?;
+        // The container's own ports are no conflict. Nor is any port if this network lets containers share ports, as
+        // with `ingress`.
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(mappings, default_host_ip(&network), &held)?;
     }
@@ -124,7 +126,7 @@ fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
     network.portmaps().next()?.default_host_ip()
 }
 
-/// Checks that a container of the network `none` gets no other network, like Docker.
+/// Checks that the network `none` is not combined with another network in one container. Docker refuses that, too.
 fn check_none(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
@@ -333,7 +335,8 @@ fn unsaved_attachment(
         return Err(target.not_connected(ifname).with_details(format!("it is connected to {}", other.network)));
     }
 
-    // Accept a missing path, because its namespace may have been deleted. A missing name is probably a typo.
+    // If the user gave a path that does not exist, continue: the namespace may have been deleted. A sandbox name that
+    // does not exist is probably a typo.
     let sandbox = &target.selector.sandbox;
     if must_exist && !sandbox.contains('/') && !Path::new(&target.sandbox.path).exists() {
         return Err(Error::new(Code::UnknownContainer, format!("there is no container or sandbox {sandbox}"))

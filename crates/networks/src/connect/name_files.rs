@@ -32,6 +32,7 @@ const RESOLVER: &str = "127.0.0.11";
 pub fn update<'a>(runtime: &Runtime, netns: &str, attachments: impl IntoIterator<Item = &'a Attachment>) {
     let name = short_name(netns);
     let sandbox = Sandbox::at(netns);
+    // Skip namespaces without a name in `/run/netns`, and rootless runtimes, which cannot write to `/etc/netns`.
     if name.is_empty() || name.contains('/') || is_in_user_namespace() {
         return;
     }

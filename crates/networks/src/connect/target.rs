@@ -1,4 +1,5 @@
-//! Finds the network, the sandbox and the attachment that the user names.
+//! Resolves the arguments of `cnm connect`, `cnm disconnect` and `cnm check` to a network, a sandbox (a network
+//! namespace) and a saved attachment.
 
 use std::path::Path;
 
@@ -24,7 +25,7 @@ pub struct Selector {
     pub args: Option<Vec<(String, String)>>,
     /// The values for the plugins' capabilities.
     pub capabilities: Option<Object>,
-    /// The container id for the plugins.
+    /// `--id`: overrides the `CNI_CONTAINERID` that the plugins get.
     pub id: Option<String>,
 }
 
@@ -51,6 +52,7 @@ impl<'a> ResolvedSelector<'a> {
         let mut container_id = sandbox.container_id();
         let mut container_ifname = None;
         let mut container_name = Some(short_name(argument)).filter(|name| !name.contains('/')).map(str::to_owned);
+        // A name that is not in `/run/netns` may be the name or id of a runtime's container.
         if !argument.contains('/')
             && !Path::new(&sandbox.path).exists()
             && let Some(container) = container::find(&runtime.attachments()?, argument)?

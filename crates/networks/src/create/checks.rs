@@ -124,6 +124,8 @@ pub fn complete_subnets(
     }
 
     let with_subnet = Families::of_subnets(&subnets);
+    // IPv4 is on by default, unless the user gave an IPv6 subnet without `--ipv6`. IPv6 is on by default only if the
+    // user gave an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || with_subnet.v6.is_none());
     let wants_v6 = families.v6.unwrap_or(with_subnet.v6.is_some());
     if !wants_v4 && !wants_v6 {
@@ -169,7 +171,8 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     })
 }
 
-/// Refuses `0.0.0.0/24` and `::/64`, with which Docker 29 asks for any subnet of this size.
+/// Refuses subnets like `0.0.0.0/24` and `::/64`. In Docker 29 they mean "any free subnet of this size", which cnm does
+/// not support.
 fn check_specified(subnet: &IpNet) -> Result<(), Error> {
     if !subnet.network().is_unspecified() || subnet.prefix_len() == 0 {
         return Ok(());

@@ -80,6 +80,7 @@ fn create_with_defaults(
     // Hold the lock until the file is written, so that a concurrent `create` cannot choose the same name or subnet.
     let _lock = runtime.lock_configurations()?;
     let mut networks = store::networks(runtime)?;
+    // `cnm network create --subnet SUBNET bridge` replaces the built-in network `bridge`, so that name counts as free.
     if name == default_bridge::NAME && !new.subnets.is_empty() && !flags.ignore && driver == Driver::Bridge {
         networks.retain(|network| !default_bridge::is_replaceable(network));
     }
@@ -101,6 +102,7 @@ fn create_with_defaults(
     let network = conflist.to_network(&runtime.config_dir)?;
     check_bursts(&network)?;
 
+    // `zz-` sorts the file last, because containerd and CRI-O use the directory's first file for pods.
     let file = runtime.config_dir.join(format!("zz-{name}.conflist"));
     if file.exists() {
         let error = Error::config(format!("{} exists, but does not define the network {name}", file.display()));

@@ -20,7 +20,7 @@ const DEFAULT_POOLS: [(IpNet, u8); 3] = [
 /// The start of 10.128.0.0/9, the range from which an overlay gets its subnet if the user has chosen none.
 const OVERLAYS: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const OVERLAYS_PREFIX: u8 = 9;
-/// The prefix length of an overlay's default subnet. It has room for 256 hosts with 61 containers each.
+/// The prefix length of an overlay's default subnet. It has room for 256 hosts, each with a /26 for 61 containers.
 const OVERLAY_PREFIX: u8 = 18;
 
 /// A subnet that is divided into the subnets of new networks, like an entry of Docker's `default-address-pools`.

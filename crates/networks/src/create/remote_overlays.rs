@@ -52,6 +52,7 @@ pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
 
 /// Whether a network is an overlay that exists only on other hosts, and so has no configuration file here.
 pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
+    // `is_built_in` is true for every network that comes neither from a file nor from a saved result.
     network.is_built_in() && network.main_plugin().kind() == PluginKind::Overlay
 }
 

@@ -1,4 +1,5 @@
-//! Other programs' firewall chains that drop forwarded packets by default, and their effect on containers.
+//! Finds other programs' firewall chains that drop forwarded packets by default, and the published ports that they
+//! block.
 
 mod ports;
 

@@ -62,6 +62,7 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
     let pod_addresses = read_pod_addresses();
 
     let mut chains = Vec::new();
+    // `by_family` lists a chain once for each IP family. Merge the entries that have the same name.
     for families in by_family.chunk_by(|one, next| one.name == next.name) {
         let mut chain = DefaultDropChain {
             chain: families[0].name.clone(),
@@ -91,11 +92,11 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
     saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
-/// Returns the published ports whose packets the host forwards to containers.
+/// Returns the published ports whose packets the host forwards to containers. The `target` of each port is the
+/// container's address and port.
 ///
-/// An ingress port whose containers are all on other hosts has no single target. DNAT sends its packets to ingress
-/// addresses, a reserved range that represents remote containers. The range's first address serves as that port's
-/// target.
+/// The list includes ingress ports, which every host of an overlay publishes. If all containers of such a port are on
+/// other hosts, DNAT sends its packets to stand-in addresses in 240.0.0.0/4. That port's `target` is then 240.0.0.0.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();

@@ -19,6 +19,7 @@ use crate::store;
 
 /// Returns the configurations of all networks. An overlay that several engines share appears once for each engine.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
+    // `content` has the first network of each name. `hidden` has podman's and Docker's further networks of these names.
     let (content, mut hidden) = store::read_with_hidden(runtime)?;
     hidden.retain(|network| content.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([content.networks, hidden].concat())

@@ -32,8 +32,10 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Returns the saved copies whose network is missing from `overlays`, or was recreated with another definition.
+/// Returns the saved copies whose network was removed, or was recreated with other settings. `overlays` lists podman's
+/// current overlays.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
+    // Rootless podman does not see root's networks, so every copy would look outdated.
     if is_rootless_podman() {
         return Vec::new();
     }

@@ -1,7 +1,9 @@
-//! Sets up an overlay with `ingress` or `podNetwork` on a host that has no container in it.
+//! Sets up an overlay with `ingress` or `podNetwork` on a host that has no container in it. With `ingress`, every host
+//! publishes the containers' ports. With `podNetwork`, the containers are Kubernetes pods.
 //!
 //! Normally, the first container's ADD creates a network's links and rules. With these overlays, the host itself must
-//! reach the containers of other hosts. So it joins the overlay by connecting an empty sandbox for a moment.
+//! reach the containers of other hosts. So it joins the overlay by connecting an empty sandbox for a moment. The links
+//! and rules of these overlays stay after the sandbox's DEL.
 
 mod forwarding;
 
@@ -49,11 +51,10 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 }
 
 /// Returns the overlays whose links and rules this host needs even without a local container: the overlays with
-/// `ingress` or `podNetwork`. Omits a podman overlay until cnm has saved a copy of its configuration.
+/// `ingress` or `podNetwork`. Omits a podman overlay until cnm has saved a copy of its configuration. cnm needs that
+/// copy to delete the links when podman removes the network.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
-    // Join a podman network only after cnm has saved a copy of its configuration. cnm needs the copy to delete the
-    // links when podman removes the network.
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
     networks.retain(|network| exists_without_containers(network) && is_removable(network));
     Ok(networks)
@@ -128,6 +129,7 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
 
 /// The attachment that [`join`] connects for a moment. Its container id is the name of the sandbox.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
+    // `network_group` serves as a short hash of the network's name.
     let name = format!("cnm-ingress-{:08x}", network_group(&network.name));
     Attachment {
         network: network.name.clone(),

@@ -1,4 +1,5 @@
-//! Which options of an overlay are the same on all hosts.
+//! Selects the driver options that must be the same on all hosts of an overlay. The `scope` of each entry in `OPTIONS`
+//! says whether the option is one of them.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ pub fn cluster_options(options: &BTreeMap<String, String>) -> BTreeMap<String, S
 fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String> {
     match default {
         DefaultValue::On | DefaultValue::Off => {
-            // "strict" is podman's third value of `isolate`.
+            // Besides `true` and `false`, podman's option `isolate` can be `strict`, which cnm treats as `true`.
             let value = value == "strict" || flag(value).ok()?;
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }

@@ -12,7 +12,8 @@ use super::driver::Driver;
 use super::{ipam, options};
 use crate::new_network::error::NetworkError;
 
-/// The CNI version that all runtimes support. podman 4 and containerd 1.6 reject newer ones.
+/// The `cniVersion` of new networks. podman 4 and containerd 1.6 reject later versions. Newer runtimes choose from the
+/// list `cniVersions` instead.
 const VERSION: Version = Version::V1_0_0;
 /// The range of the default VNIs, which cnm derives from a hash of the network's name. A VNI that a user chooses below
 /// this range cannot collide with a default VNI.
@@ -176,8 +177,8 @@ impl NewNetwork {
             }
         }
 
-        // A network with a parent interface cannot be isolated from the parent's LAN. There, `--internal` only omits
-        // the default route, as in podman.
+        // A network with a parent interface (the key `master`) cannot be isolated from the parent's LAN. There,
+        // `--internal` only omits the default route, as in podman.
         let can_be_internal = matches!(self.driver, Driver::Bridge | Driver::Overlay | Driver::Macvlan);
         if self.internal && can_be_internal && !options.keys.contains_key("master") {
             set("internal", json!(true));

@@ -1,4 +1,4 @@
-//! The JSON of a `.conflist` while it is written or changed. `libcni::views` reads finished networks.
+//! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses `libcni::views`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 #[derive(Debug, Clone)]
 pub struct Conflist {
     pub(super) json: Value,
-    /// The position of the main plugin in the list.
+    /// The position of the driver in the list. The driver is the first plugin other than `loopback`.
     main_index: usize,
 }
 
@@ -115,13 +115,16 @@ impl Conflist {
 
     fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
         self.json[id_key] = json!(id);
+        // cnm keeps every network's options in podman 4's key, even for Docker.
         self.json["args"]["podman_options"] = json!(options);
         // Keep libcni from appending the plugin files in `/etc/cni/net.d/NETWORK` to a Docker or podman network.
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Removes `portmap` from the list, unless it publishes ingress ports. In that case `portmap` moves to the end, so
-    /// that a container still gets its DNS names if its port is refused.
+    /// Removes `portmap` from a Docker network's list, because Docker publishes ports on this host itself.
+    ///
+    /// A `portmap` with `ingress`, which publishes ports on all hosts, stays. It moves to the end of the list, so that
+    /// a container still gets its DNS names if its port is refused.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

@@ -34,6 +34,7 @@ impl NewNetwork {
     pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
+        // `range` omits `hostPrefix` for a subnet that it does not fit. Fail only if the option fits no subnet.
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
         {

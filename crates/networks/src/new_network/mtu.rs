@@ -37,7 +37,8 @@ impl Conflist {
     }
 }
 
-/// Gives the plugin `bridge` the MTU of the network's containers, or the uplink's MTU if there is no container.
+/// Sets `mtu` in the configuration of the plugin `bridge`. The value is the MTU of the containers that are already
+/// connected, or else the uplink's MTU. The key is omitted for the default of 1500.
 fn choose_bridge_mtu(plugin: &mut Value) {
     if kind_of(plugin) != PluginKind::Bridge {
         return;

@@ -65,13 +65,13 @@ impl Setting {
 /// Whether the hosts of an overlay must agree on an option.
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
-    /// All hosts must use the same value. They exchange it under this name in `OverlayDefinition::options`, unless the
-    /// option has its default value.
+    /// All hosts must use the same value. The fields are the name under which hosts exchange the option, and its
+    /// default value, which they omit. The option travels in `OverlayDefinition`, the overlay's cluster-wide settings.
     Cluster(&'static str, DefaultValue),
     /// All hosts must use the same value. They exchange it as a separate field of `OverlayDefinition`, like `vni`.
     Field,
-    /// Hosts exchange the value as a separate field of `OverlayDefinition`, but a host's `default-network-opts` apply
-    /// even if the cluster already has the overlay. Only `mtu` has this scope.
+    /// Like `Field`, but a host's default in `/etc/cni/cnm.toml` applies even if the cluster already has the overlay.
+    /// Only `mtu` has this scope.
     FieldWithHostDefault,
     /// Each host has its own value: the option depends on the host's interfaces, addresses, firewall or other
     /// networks, or overlays do not have the option.
@@ -120,7 +120,8 @@ const fn option(
     OptionSpec { drivers, names, setting, scope }
 }
 
-/// All driver options that cnm knows.
+/// All driver options that cnm knows. The arguments of each entry are the drivers that support the option, its names,
+/// what it sets, and whether an overlay's hosts must agree on it.
 pub(super) const OPTIONS: &[OptionSpec] = &[
     option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
     option(ALL, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
@@ -199,7 +200,7 @@ pub(crate) const ENABLE_IPV4: &str = "com.docker.network.enable_ipv4";
 pub(crate) const ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
 /// The option that sets the prefix of interface names in containers. For example, `net` gives net0, net1, …
 pub const INTERFACE_PREFIX: &str = "com.docker.network.container_iface_prefix";
-/// podman's option that says whether the host manages the bridge of a network.
+/// podman's option that says whether the network creates its bridge (`managed`) or uses an existing one (`unmanaged`).
 const MODE: &str = "mode";
 
 impl Driver {
@@ -299,6 +300,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     .extend(to_plugin_key(*setting, value).map_err(context)?);
             }
             ReadByCnm => {
+                // Only validate the values here.
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {

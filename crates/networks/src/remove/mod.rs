@@ -150,6 +150,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // If this process is killed here, the user can still finish the removal: `cnm prune` deletes the links, and `cnm
     // network rm` releases an overlay's host subnets.
     let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
+    // Only an overlay that uses `overlay-agent` has a definition in the cluster. `forget` releases this host's subnets,
+    // and reports the removal to the other hosts.
     if definitions::definition(network).is_some() {
         definitions::forget(runtime, name);
         // podman may already have created a new overlay with the same name. Advertise that overlay to the cluster
@@ -165,8 +167,9 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects the containers that `cnm` has connected to an overlay which Docker or podman also uses. Otherwise, they
-/// would be treated as stale when that engine removes the overlay. Does nothing unless `cnm` has created `network`.
+/// Disconnects the containers that `cnm` has connected to an overlay which Docker or podman also uses. If these
+/// containers stayed, they would be treated as stale when that engine removes the overlay. Does nothing unless `cnm`
+/// has created `network`.
 fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {

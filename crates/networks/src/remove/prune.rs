@@ -257,6 +257,8 @@ impl<'a> Pruner<'a> {
         }
 
         let mut valid_attachments = self.valid_attachments(&report.kept);
+        // While Docker starts or stops a container in an overlay, its address is reserved under a placeholder, a dummy
+        // container id. GC must not release these addresses.
         if definitions::definition(network).is_some() || network.metadata.origin == Origin::Docker {
             valid_attachments.extend(
                 recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
@@ -281,6 +283,8 @@ impl<'a> Pruner<'a> {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
+            // GC exists since CNI 1.1.0. There is no request if the plugin is missing, or does not support that
+            // version.
             let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
                 notes.push(format!("{plugin_name} has not cleaned up: that needs plugins for CNI 1.1.0"));
                 continue;

@@ -1,9 +1,11 @@
 //! Hands running containers over to the successors: the plugins that replace cnm's, usually the reference plugins.
 //!
-//! A successor's DEL cannot delete rules from cnm's nftables tables. So the successor of `portmap` is called to publish
-//! the ports again, and cnm adds the iptables masquerading rules that the successor of the driver expects. The new
-//! rules exist before any old rule is deleted, so no connection is interrupted. The rules that a network's containers
-//! share are kept.
+//! A successor's DEL cannot delete rules from cnm's nftables tables, so each container's rules are converted. The new
+//! `portmap` publishes the container's ports again. cnm adds the iptables masquerading rules that the new `bridge` or
+//! `ptp` expects.
+//!
+//! The new rules exist before any old rule is deleted, so no connection is interrupted. The rules that a network's
+//! containers share are kept.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -76,6 +78,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         } else {
             Ports::NoneOrElsewhere
         };
+        // Skip stopped containers, and containers that have neither a link nor a published port from cnm.
         if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && ports == Ports::NoneOrElsewhere) {
             continue;
         }
@@ -142,7 +145,7 @@ struct Successors<'a> {
 enum Successor {
     /// Another project's plugin, at this path.
     Foreign(PathBuf),
-    /// cnm's plugin stays installed, because there is no replaced plugin to restore.
+    /// cnm's plugin stays installed, because its installation has replaced no other plugin that could be restored.
     Own,
     /// No binary: cnm's plugin is removed with its package.
     Removed,
@@ -315,6 +318,7 @@ fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
 fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment: &Attachment) -> Result<(), Error> {
     let conf = driver.driver_conf();
     let owner = attachment.owner();
+    // `host_link` is the name that cnm gives to the host's end of the container's veth pair.
     let is_connected_by_cnm = recorded_veths(attachment).any(|name| name == owner.host_link());
     // Do not add masquerading rules if the network has a fixed outbound address or a gateway mode without NAT: the
     // rules would override that setting.

@@ -26,6 +26,7 @@ use crate::remove::{IfInUse, remove_network};
 use crate::store;
 
 /// The directories with state that cnm creates when it needs them, and shares with runtimes and other plugins.
+/// `cnm install` records which of them did not exist before the installation.
 pub const STATE_DIRECTORIES: [&str; 6] = [
     "/etc/netns",
     "/var/lib/cni/networks",
@@ -193,6 +194,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
+    // Find the tunnels' subnets in the rules that match the WireGuard device (`ENCRYPTED_UNDERLAY`) as input interface.
+    // `of_tunnels` then lists all rules that the agent creates for such a subnet.
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

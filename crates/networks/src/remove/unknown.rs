@@ -23,6 +23,8 @@ pub(super) fn find_veth(
 ) -> Result<Option<String>, Error> {
     let driver = network.main_plugin();
     let mut host = Linux::open(None)?;
+    // Select the veths that have a name of the reference plugins (`veth` and eight hexadecimal digits), and whose peer
+    // is in another namespace.
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;
     let is_recorded_in = |veth: &Link, attachments: &[Attachment]| {

@@ -15,6 +15,7 @@ const DRIFT: Code = Code::Other(100);
 pub(crate) struct ChangedLease {
     /// The attachment, with its result updated to the lease's address and routes.
     pub(crate) attachment: Attachment,
+    /// A description of the change, which `cnm repair` reports like a difference that CHECK has found.
     pub(crate) difference: Error,
 }
 
@@ -28,6 +29,7 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
     let version = network.known_version().ok()?;
     let saved_result = parse_result(attachment.result.as_ref()?, version).ok()?;
     let saved_ip = addresses_of(&saved_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4())?;
+    // A lease covers only IPv4, so keep the saved IPv6 addresses and routes.
     let leased_ip = Ip { interface: saved_ip.interface, ..lease.ips.first()?.clone() };
     let ips = saved_result.ips.iter().map(|ip| if *ip == saved_ip { &leased_ip } else { ip }).cloned().collect();
     let ipv6_routes = saved_result.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();

@@ -37,8 +37,8 @@ pub(crate) fn find_stale_rules() -> Result<Option<String>, Error> {
 /// Deletes the stale firewall rules whose owner (a container or network) passes `is_selected`. Returns a message for
 /// the user, or `None` if there were no such rules.
 pub(crate) fn delete_stale_rules(is_selected: &dyn Fn(&RuleOwnerId) -> bool) -> Result<Option<String>, Error> {
-    // Delete the resolver's DNS redirection table only if there is no resolver. A running resolver replaces the table
-    // itself.
+    // `GatewayRedirection` is the nftables table that redirects DNS queries for gateway addresses to `cnm-resolver`.
+    // Delete it only if the resolver's socket does not exist: a running resolver replaces the table itself.
     if matches!(Listener::at(&dns::Directory::unlocked().socket()), Listener::Absent) {
         GatewayRedirection::delete()?;
     }
@@ -58,7 +58,7 @@ pub(crate) fn find_uplinks_without_advertisements() -> Result<Option<String>, Er
     Ok((!uplinks.is_empty()).then(|| Vec::from_iter(uplinks.into_iter().map(|link| link.name)).join(", ")))
 }
 
-/// Lets new uplinks accept router advertisements. Returns a message for each changed uplink.
+/// Sets `accept_ra=2` on the uplinks that ignore router advertisements. Returns a message for each changed uplink.
 pub(crate) fn accept_advertisements() -> Result<Vec<String>, Error> {
     let mut host = Linux::open(None)?;
     let mut changes = Vec::new();

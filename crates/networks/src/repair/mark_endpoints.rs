@@ -110,6 +110,7 @@ fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, 
     let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
     let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
+    // Give the sandbox an nsid, as ADD does: cnm searches for marked links only in namespaces that have one.
     kernel.assign_sandbox_id()?;
     for result in kernel.apply(netns, &[set_alias]) {
         result?;

@@ -73,8 +73,9 @@ pub(crate) fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // COMPAT(0.1.0-beta): list the networks with that version's firewall rules before any repair. After the first
-    // container's REPAIR, a network looks upgraded, although its other containers still need a REPAIR.
+    // COMPAT(0.1.0-beta): CHECK accepts that version's firewall rules, and only REPAIR converts them, so their networks
+    // get the mode `Everything`. List these networks before any repair: after the first container's REPAIR, a network
+    // looks upgraded, although its other containers still need a REPAIR.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the containers that
@@ -143,8 +144,8 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes this host publish the ports of overlays in which it has no container, for example after it was restarted, or
-/// after podman has created one. `name` selects one network.
+/// Makes this host publish the ports of `ingress` overlays in which it has no container. That is needed after a reboot,
+/// and after podman has created such an overlay. `name` selects one network.
 ///
 /// # Errors
 /// If the host cannot join a network.
@@ -157,7 +158,8 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
             runtime.warn(error);
         }
         ingress::join_all(runtime, is_selected)?;
-        // Repeat until podman's overlays stop changing: `cnm-ingress.path` misses changes while this command runs.
+        // Repeat until podman's overlays stop changing. The systemd unit `cnm-ingress.path` starts this command after
+        // such a change, but misses changes while the command runs.
         if podman_copies::overlays(runtime)? == overlays {
             return Ok(());
         }
@@ -246,6 +248,7 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     if locator.netns_state(attachment) == NetnsState::Deleted {
         return format!("remove what is left of it: cnm prune {}", quote(network));
     }
+    // `cnm connect` and cnitool give sandboxes ids with this prefix. Other ids are taken to be a runtime's containers.
     if !container_id.starts_with("cnitool-") {
         return "restart the container".into();
     }

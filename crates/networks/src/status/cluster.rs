@@ -17,7 +17,8 @@ pub(super) enum Coverage {
     OnlyNetworks,
 }
 
-/// Adds the agent's problems, and the unreachable hosts, for the overlays among `networks`.
+/// Adds the agent's problems, and the unreachable hosts, for the overlays among `networks`. The agent's `status`
+/// identifies each overlay by its VNI. A problem without a VNI is not specific to one overlay.
 pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {
     let overlays: Vec<(Vni, &String)> =
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
@@ -28,6 +29,9 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
+    // A host is `alive` while its agent's heartbeats arrive. It has a tunnel address in each of its overlays, and
+    // `idle_networks` lists the overlays in which it had no container. An unreachable host is an error only if it had
+    // containers in one of `networks`.
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
@@ -52,9 +56,11 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     }
 }
 
-/// Describes a host whose agent sends no heartbeats. The host is `down` if it does not answer pings either.
+/// Describes a host whose agent sends no heartbeats. If the host does not answer pings either, `down` is true.
+/// Otherwise only its agent may have failed.
 fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem {
     let problem = if *down {
+        // A name with a space would not be one shell argument, so the command then uses the host's address.
         let argument = if name.contains(' ') { address.ip().to_string() } else { name.clone() };
         Problem::error(
             format!("{name} is down"),

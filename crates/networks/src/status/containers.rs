@@ -40,6 +40,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         running.iter().zip(repair_attachments(runtime, &running, attachments, RepairMode::DryRun))
     {
         match outcome {
+            // In a dry run, `Repaired` holds the differences that a repair would correct.
             Outcome::Repaired(errors) | Outcome::Failed(errors) => {
                 broken.extend(errors.into_iter().next().map(|error| (attachment, error)));
             }
@@ -86,6 +87,7 @@ pub(super) fn examine_ports(
     let examined = examine_ended_holders(findings, runtime, attachments, &held, only_network);
     findings.note(SUBJECT, examined);
 
+    // Group by host port, protocol and IP family. `target.0` is the container's address.
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
     for held_port in &held {
         let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.0.is_ipv6());
@@ -100,6 +102,8 @@ pub(super) fn examine_ports(
             let second = other_port.holder;
             let concerned =
                 [second, first].into_iter().find(|holder| only_network.is_none_or(|name| holder.network == name));
+            // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
+            // is paired with itself.
             if first.container_id < second.container_id
                 && held_port.is_at(other_port.port.host)
                 && let Some(Attachment { network, .. }) = concerned
@@ -118,7 +122,8 @@ pub(super) fn examine_ports(
     }
 }
 
-/// Reports running containers whose published port still leads to a container that has exited without DEL.
+/// Reports running containers whose published port still leads to a container that has exited without DEL. `held` lists
+/// the published ports of the running containers.
 fn examine_ended_holders(
     findings: &mut Findings,
     runtime: &Runtime,

@@ -26,6 +26,8 @@ pub struct Daemon {
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {
+        // Plugins start these daemons on demand, so a missing socket is normal. `Killed` means that the socket exists,
+        // but nothing listens on it.
         let state = match Listener::at(&socket) {
             Listener::Running(_) => "running",
             Listener::Killed => "stopped",
@@ -34,6 +36,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         daemons.push(Daemon { name, state });
     }
 
+    // Search the processes, because `cnm repair --watch` may also run without its systemd unit.
     let is_watching = running::list().is_ok_and(|mut processes| {
         processes.any(|process| {
             let arguments = process.arguments();
@@ -44,6 +47,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
     let name = "cnm-repair.service";
     let state = if is_watching { "running" } else { examine_inactive_unit(findings, name, Need::Optional) };
     daemons.push(Daemon { name, state });
+    // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
     if has_systemd() && networks.iter().any(|network| network.metadata.origin == Origin::Docker) {
         let name = "cnm-overlay.socket";
         let is_active = systemctl(&["is-active", name]).is_ok();

@@ -38,7 +38,8 @@ fn list_filter_rules() -> Result<String, Error> {
 
 /// Whether the output of `iptables -S` shows a bridge of Docker 27 or older, and `FORWARD` accepts by default.
 ///
-/// Since Docker 28, the chain `DOCKER` drops packets to unpublished ports, and `FORWARD` has no rule for each bridge.
+/// Those versions are recognised by their rule `-A FORWARD -o BRIDGE -j DOCKER`. Docker 28 has no such rule, and does
+/// not rely on the policy: its chain `DOCKER` drops packets to unpublished ports.
 fn accepts_unpublished_ports(rules: &str) -> bool {
     let has_bridge = rules.lines().any(|rule| rule.starts_with("-A FORWARD -o ") && rule.ends_with(" -j DOCKER"));
     let refusals = ["-P FORWARD DROP", "-A FORWARD -j DROP", "-A FORWARD -j REJECT"];

@@ -6,7 +6,8 @@ use serde::{Serialize, Serializer};
 
 use crate::trace::probes::Probes;
 
-/// A [`Problem`] as `cnm status --json` prints it. The list that contains the problem shows its severity.
+/// A [`Problem`] as `cnm status --json` prints it. It has no field for the severity, because the JSON has separate
+/// lists `problems` and `warnings`.
 #[derive(Serialize)]
 struct ProblemJson<'a> {
     network: Option<&'a str>,
@@ -60,7 +61,8 @@ impl Findings {
         }
     }
 
-    /// Records a subject as examined, or as not examined if `result` is an error.
+    /// Records the check `what` as examined. If `result` is an error, the check could not run, and is recorded as not
+    /// examined.
     pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
         match result {
             Ok(()) if self.examined.contains(&what) => {}

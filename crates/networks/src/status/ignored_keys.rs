@@ -35,8 +35,8 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     }
 }
 
-/// Reports the `running` containers that are not isolated, because another project's plugin has connected them and has
-/// ignored a security key.
+/// Reports the `running` containers that are not isolated, because another project's plugin has connected them. That
+/// plugin has ignored a key that restricts traffic (`Purpose::Safety`), like `internal` or `icc`.
 pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, running: &[Attachment]) {
     let locator = Locator::default();
     let mut exposed = Vec::new();

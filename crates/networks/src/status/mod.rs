@@ -104,6 +104,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let is_agent_down = report.add_cluster(&networks);
     let findings = &mut report.findings;
     if !is_agent_down {
+        // Report local networks that have the name of one of the cluster's overlays, but another driver.
         for network in remote_overlays::hiding(&networks) {
             findings.add(network_problem(&network.name, remote_overlays::hiding_error(network)));
         }
@@ -167,6 +168,7 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
 }
 
 /// Runs [`cni_status::check_network`], and records in `findings` whether the plugins could be asked for their STATUS.
+/// Returns true if all plugins were asked.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
     // The runtime that has cached the result may keep its plugins outside of `CNI_PATH`.
@@ -212,6 +214,7 @@ pub struct NetworkReport {
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
     let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
+            // The overlay exists only on other hosts. `describe` fails if `cnm` could not create it on this host.
             remote_overlays::describe(&network.name).map(|_| network)?
         }
         _ => store::described_network(runtime, argument)?,
@@ -270,7 +273,8 @@ impl Report {
         Ok(())
     }
 
-    /// Adds `overlay-agent` and the other hosts. Returns whether the agent is needed, and does not answer.
+    /// Adds the state of `overlay-agent` and of the other hosts. Returns true if this host needs the agent, but the
+    /// agent does not answer.
     fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
         let is_needed = Path::new(CONFIG_FILE).exists()
             || networks.iter().any(|network| definitions::definition(network).is_some())

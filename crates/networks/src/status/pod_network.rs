@@ -1,4 +1,5 @@
-//! Adds the problems that cnm's daemon on a Kubernetes node has found to `cnm status`.
+//! Adds the problems of the Kubernetes pod network to `cnm status`. On each node, a daemon in cnm's pod maintains the
+//! routes to the other nodes, and writes its problems to a status file.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;
@@ -21,6 +22,8 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         }
         findings.note(SUBJECT, Ok(()));
     } else if networks.iter().any(has_pod_routes) {
+        // The daemon's tunnel device and routes outlive it. Without the device, the daemon has not set up the routes
+        // since the boot.
         let (severity, effect) = match pod_routes::has_tunnel() {
             Ok(false) => (Severity::Error, "has no routes to the other nodes"),
             _ => (Severity::Warning, "does not update its routes when other nodes change"),

@@ -52,11 +52,15 @@ struct HostRouting<'a> {
 impl HostRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
+        // `routed` is a container address whose gateway is this host. `routed.device` is the host's link with the
+        // gateway address, usually the bridge.
         for routed in routed_addresses(self.host, attachment) {
-            // Skip the host's own packets if the device is in a VRF: they do not use the VRF's routing table.
+            // Skip the host's own packets if the device has a master, which means a VRF: these packets do not use the
+            // VRF's routing table.
             if routed.device.master == 0 {
                 // Look up the route twice: without a source address, and from the gateway's address. The gateway is in
-                // the containers' subnet, so a policy rule `from SUBNET` can divert its packets.
+                // the containers' subnet, so a policy rule `from SUBNET` can divert its packets. `from` holds the
+                // source address and the input link's index and name; 0 and `lo` mean that the host sends the packet.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
@@ -83,6 +87,7 @@ impl HostRouting<'_> {
             Some(route) => format!("{} takes its packets away from {}", self.describe(packet, &route)?, device.name),
             None => format!("{} drops the packets to it", self.table.describe_refusal(packet)?),
         };
+        // `describe_refusal` names a route, a policy rule, or a sysctl like `rp_filter`. A sysctl needs other advice.
         if msg.starts_with("the sysctl") {
             return Ok(Some(Error::config(msg).with_details("change the sysctl, also in the program that has set it")));
         }
@@ -118,6 +123,8 @@ impl HostRouting<'_> {
         let Some(uplink) = self.host.links.get(&route.links[0]).cloned() else { return Ok(None) };
         let is_bridge =
             |index| self.host.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Bridge { .. }));
+        // A veth that is a bridge port or has cnm's alias leads to a container. Some network managers add a default
+        // route to every new link, including such veths.
         if uplink.kind == LinkKind::Veth && (is_bridge(uplink.master) || OwnerTag::read(&uplink.alias).is_some()) {
             let msg = format!("{} sends its packets to a container", self.describe(packet, &route)?);
             return Ok(Some(Error::config(msg).with_details(

@@ -25,7 +25,7 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 const METRIC: &str = "4096";
 /// The `dnsname` capability that marks a container which uses Docker's embedded DNS server.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
-/// The capability of `vxlan-overlay` for containers that have switched IPv6 off.
+/// The `vxlan-overlay` capability that marks a container which has switched IPv6 off.
 pub const IPV4_ONLY: &str = "ipv4Only";
 /// The capability key under which an attachment records the ports that Docker itself publishes. These ports are saved
 /// only for `cnm graph`, and are not passed to any plugin.
@@ -43,7 +43,8 @@ pub use libcni::cache::START_TIMEOUT;
 pub struct DockerNetwork {
     /// Docker's network id: 64 hexadecimal digits. The same overlay has a different id on each host.
     pub id: String,
-    /// The network's name. It is `None` until the first container is started.
+    /// The network's name. Docker passes only the id to its drivers, so the name is `None` until the driver has fetched
+    /// it from Docker's API, at the latest when the first container starts.
     pub name: Option<String>,
     /// The network's subnets, at most one for each address family.
     pub subnets: Vec<IpNet>,
@@ -119,12 +120,13 @@ pub fn path(id: &str) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{id}.json"))
 }
 
-/// Returns the path of an endpoint's file, given Docker's network id and endpoint id.
+/// Returns the path of the file with an endpoint's addresses. `network` and `endpoint` are Docker's ids.
 pub fn endpoint_path(network: &str, endpoint: &str) -> PathBuf {
     Path::new(DIRECTORY).join(network).join(endpoint)
 }
 
-/// Deletes the file of each endpoint of a network for whose id `is_selected` returns true.
+/// Deletes the endpoint files of the network with the id `network`. `is_selected` gets each endpoint's id, and returns
+/// whether to delete its file.
 pub fn delete_endpoints(network: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
     let directory = Path::new(DIRECTORY).join(network);
     let entries = fs::read_dir(&directory).into_iter().flatten().flatten();

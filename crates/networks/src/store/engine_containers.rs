@@ -1,4 +1,5 @@
-//! Recognises containers of Docker and podman by the engines' files, so that an error can name the right command.
+//! Finds out whether a container belongs to Docker or podman by reading these engines' files, so that an error can
+//! suggest the right engine's command.
 //!
 //! Only root's default directories are read. A container that is not found may therefore still exist.
 

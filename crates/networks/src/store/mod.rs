@@ -55,6 +55,7 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
 /// Like [`needed_network`], but also finds networks that are known only from their containers' saved [`results`].
 pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
+    // A runtime's network may have the name of a built-in network, like nerdctl's `bridge`, and then takes precedence.
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
         results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
     }

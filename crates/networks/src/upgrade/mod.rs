@@ -86,6 +86,7 @@ impl FirewallUpgrade {
         } else if programs::find("ufw", "ufw").is_ok() {
             upgrade.decision = Decision::UfwInactive;
         }
+        // This empty file records that the decision was made, so that a later upgrade does not write the setting again.
         write(UPGRADE_STAMP, "")?;
         Ok(upgrade)
     }
@@ -155,8 +156,9 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
             // First repair the networks that set `"acceptPublishedPorts": true` themselves, so that this value is
-            // recorded. Otherwise, the upgrade's full repair would let their drivers delete the rules by which 0.3.0
-            // honours ufw's allow-list. Without those rules, the plugin `firewall` would open all ports.
+            // recorded. 0.3.0 honours ufw's allow-list with RETURN rules that exempt the listed ports from cnm's accept
+            // rules. Without the recorded value, the upgrade's full repair would let the drivers delete these rules,
+            // and the plugin `firewall` would then open all ports.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -187,7 +189,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
         text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
     }
     // If ufw limits the same port number to certain clients for another container, advise a rule with a destination
-    // address. A rule `to any` would open that other container to all clients, too.
+    // address. A rule `to any` would open that other container to all clients, too. Skip the ports that a ufw command
+    // cannot express: SCTP ports, and unknown container ports (`target.1` is 0).
     let is_on_a_list = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.1 != 0
@@ -196,6 +199,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
                 .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
     for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
+        // Packets for containers on other hosts go to stand-in addresses in this range, so allow the whole range.
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");

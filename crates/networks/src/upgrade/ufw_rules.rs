@@ -87,14 +87,17 @@ impl AllowRule {
             },
             (None, None) => None,
         };
+        // cnm's bridges and container links are recognised by their link groups (`IFLA_GROUP`).
         if link.is_some_and(|link| !is_shared_group(link.group) && !is_endpoint_group(link.group)) {
             return Ok(None);
         }
+        // A rule without a destination matches every subnet, so any address can serve as a placeholder.
         let addresses = self.destination.unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
         Ok(Some(Subnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }
 
     /// Whether the rule opens a published port in the subnet, either to all clients or only to certain outside clients.
+    /// The port's `target` is the container's address and port, which ufw sees because it filters after DNAT.
     pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
         let (address, _) = port.target;
         subnet.addresses.contains(&address)

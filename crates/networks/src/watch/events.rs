@@ -38,7 +38,8 @@ pub(super) enum Event {
 /// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
-    /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
+    /// No general check. The round still checks the containers whose links or sandboxes have changed, or whose repair
+    /// has failed.
     #[default]
     None,
     /// One container of each network. If that container is damaged, all containers of its network.
@@ -79,11 +80,12 @@ impl Suspicion {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Records what an event may have broken. Returns the event's kind, a key by which the schedule recognises
-    /// recurring events. Returns `None` if the event is ignored.
+    /// Records what an event may have broken. Returns the event's kind, or `None` if the event is ignored. The kind is
+    /// a key by which `Schedule` delays the rounds for events that recur without causing damage.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (extent, cause) = match event {
             // Ignore a container's deleted veth: either the container has stopped, or only a new ADD can reconnect it.
+            // cnm puts its veths in a link group other than the default 0.
             Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
                 return None;
             }
@@ -108,6 +110,7 @@ impl Suspicion {
             }
             Event::Host(HostChange::RuleDeleted) => (Extent::Sample, "a routing rule was deleted".into()),
             Event::Host(HostChange::ForwardingDisabled) => (Extent::Sample, "forwarding was switched off".into()),
+            // `Unknown` means that the kernel has dropped notifications.
             Event::Host(HostChange::Unknown) => (Extent::All, "many links changed".into()),
             Event::FirewallSettings => (Extent::All, "the firewall settings changed".into()),
             Event::Daemon(cause) => (Extent::All, cause),
@@ -142,9 +145,11 @@ impl Suspicion {
 
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns the event's kind for the schedule.
     fn add_link(&mut self, link: Link) -> String {
-        // Programs like Docker keep creating links with new names. Group these events by link type rather than by name.
-        // Otherwise, each event would look new, and the back-off for recurring harmless events would never apply.
+        // Programs like Docker keep creating links with new names. So only cnm's links, whose aliases start with `cnm`,
+        // have their names as the event's kind; other links have their type. Otherwise, each event would look new, and
+        // the back-off for recurring harmless events would never apply.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
+        // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
             Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
         self.links.retain(|known| known.index != link.index);
@@ -161,7 +166,8 @@ fn is_cnm_program(name: &str) -> bool {
 }
 
 /// Whether an attachment depends on a host link. That is the case for the host interfaces in the attachment's result,
-/// and for the shared links that its network has created or names in its configuration.
+/// and for the shared links that its network has created or names in its configuration. A link whose alias has an
+/// `OwnerTag` belongs to a single container, so it is not shared.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
     attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))

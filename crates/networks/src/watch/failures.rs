@@ -18,7 +18,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) enum Subject {
     /// One container's attachment to a network.
     Endpoint(Owner),
-    /// A network with `ingress` in which this host has no container.
+    /// An overlay whose links and rules this host needs even without a local container, as with `ingress`.
     Ingress { network: String },
     /// The overlays that podman has created or removed.
     PodmanNetworks,

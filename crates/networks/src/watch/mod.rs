@@ -51,6 +51,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut watcher = Watcher::new(runtime, network);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
+        // Wake up at least every `UPGRADE_INTERVAL` (a second): polled events and a new binary do not end the wait.
         let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(notification_error)?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
 
@@ -136,8 +137,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Log "is watching" only after the initial check of all containers. That check repairs damage without knowing
-        // its cause, so only later repairs can be logged with their causes.
+        // Log "is watching" only after the initial check of all containers. That check cannot name the cause of any
+        // damage, so the line marks the point from which repairs are logged with their causes.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));

@@ -25,6 +25,7 @@ pub(super) fn start(runtime: Runtime) -> io::Result<Receiver<Event>> {
     Ok(receiver)
 }
 
+/// Checks the files and the daemons every `UPGRADE_INTERVAL` (a second), and sends an event for each change.
 fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let Runtime { cache, config_dir, .. } = runtime;
     let mut host_settings = FirewallSettings::read();
@@ -75,7 +76,8 @@ fn modification_times(directory: &Path) -> Vec<SystemTime> {
     entries.filter_map(|entry| entry.path().metadata().and_then(|file| file.modified()).ok()).collect()
 }
 
-/// The names of the networks that set `acceptPublishedPorts`, each with its value.
+/// The names of the networks that set `acceptPublishedPorts`, each with its value. This is the only key of a network's
+/// file whose changes apply to running containers.
 fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
     let networks = read_directory(directory).unwrap_or_default().networks;
     networks.iter().filter_map(|network| Some((network.name.clone(), setting_of(network)?))).collect()

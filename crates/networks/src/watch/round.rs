@@ -33,6 +33,8 @@ pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     pub(super) network: Option<&'a str>,
+    /// What the events since the last round may have broken. Its `extent` says whether to check all containers, one
+    /// sample per network, or only the containers that an event concerns.
     pub(super) suspicion: Suspicion,
     pub(super) failures: &'a mut Failures,
 }
@@ -106,6 +108,7 @@ impl Round<'_> {
         let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
+            // `Marked` and `Moved` links have cnm's name or alias. For a `Missing` link, the creator is unknown.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -145,7 +148,7 @@ impl Round<'_> {
     /// Checks and repairs the attachments, and records the failures.
     ///
     /// Returns the repaired attachments, and the names of the networks that may be damaged. A network may be damaged if
-    /// one of its attachments was not found intact. A repair that only fails again does not count.
+    /// one of its attachments was not found intact, unless that attachment's repair has failed both earlier and now.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
@@ -156,8 +159,9 @@ impl Round<'_> {
             let name = format!("{} in network {network}", container::describe(attachment));
             let has_failed_before = self.failures.contains(&subject);
             match outcome {
-                // The container is probably stopping: its runtime deletes the saved result a moment after the
-                // interface. So log the failure only if the retry fails, too.
+                // `UnknownContainer` means that the interface is missing. The container is probably stopping, and its
+                // runtime will delete the saved result in a moment. So pass an empty message, which is not logged, and
+                // log the failure only if the retry fails, too.
                 Outcome::Failed(errors)
                     if !has_failed_before && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
                 {
@@ -213,8 +217,9 @@ impl Round<'_> {
 
     /// Restores the links and rules of the overlays that this host needs even without a local container.
     ///
-    /// This connects a temporary sandbox, so periodic checks skip it. An overlay is restored only if an event may have
-    /// damaged it, if its retry is due, or if podman has just created it (`new_overlays`).
+    /// Restoring an overlay connects a temporary sandbox, so periodic checks, which have no `causes`, skip this step.
+    /// An overlay is restored only if an event may have damaged it, if its retry is due, or if podman has just created
+    /// it (`new_overlays`).
     fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|subject| match subject {

@@ -18,7 +18,8 @@ const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 /// The initial delay before the watcher reacts again to a kind of event after which it found nothing to repair. The
 /// delay doubles each time that this happens.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The longest delay before the watcher reacts to a recurring harmless event, unless the host's checks are slow.
+/// The longest delay before the watcher reacts to a recurring harmless event. If rounds are slow,
+/// `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
 /// If a round of checks takes long, the delay for a recurring harmless event may grow to this multiple of the round's
 /// duration. Needless checks then take about 2 % of the time.
@@ -95,7 +96,8 @@ impl Schedule {
         next_round.max(self.not_before)
     }
 
-    /// Returns which containers are due for a periodic check, and restarts the timer of that check.
+    /// Returns which containers are due for a periodic check, and restarts the timer of that check. `Extent::Sample`
+    /// means one container of each network.
     pub(super) fn begin_round(&mut self, now: Instant) -> Extent {
         if now >= self.next_full_check {
             self.next_sample_check = now + SAMPLE_INTERVAL;

@@ -10,7 +10,8 @@ use system::process::is_root;
 /// Where podman with root privileges saves its networks.
 const NETWORKS: &str = "/etc/containers/networks";
 
-/// Returns podman's network directories: the user's (except for root), and root's (except inside rootless podman).
+/// Returns the directories in which podman's networks are searched. Root gets only root's directory, and a process
+/// inside rootless podman gets only the user's directory. Any other process gets both.
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
     let mut directories = Vec::from_iter(users_directory());
     if !is_rootless_podman() {

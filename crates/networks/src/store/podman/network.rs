@@ -104,7 +104,7 @@ impl PodmanNetwork {
         name.map(|name| IpamDriver::from_name(name)).unwrap_or_default()
     }
 
-    /// The families that podman's flags ask for. podman has `--ipv6`, but cannot switch a family off.
+    /// Returns the address families that the user has enabled. podman has `--ipv6`, but cannot switch a family off.
     pub fn families(&self) -> Families {
         Families { v4: None, v6: self.ipv6_enabled.then_some(true) }
     }
@@ -180,7 +180,8 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // COMPAT(0.1.0-beta): networks created by that version have no key `mtu`. They keep the kernel's default MTU.
+    // COMPAT(0.1.0-beta): networks created by that version have no key `mtu`, and keep the kernel's default MTU. Later
+    // versions save `mtu=0` by default, which this call replaces with the MTU of the running containers or the uplink.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
         // Rootless podman cannot write to the default directory.
