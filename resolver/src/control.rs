@@ -37,6 +37,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Answers queries and requests until no container is left. Executes the new binary after an upgrade.
+///
+/// `lock` holds the flock(2) that keeps a second resolver from running. `inherited` has the previous resolver's
+/// sockets.
 pub(crate) async fn serve(directory: Directory, lock: &File, inherited: InheritedSockets) -> io::Result<()> {
     let socket = directory.socket();
     let log = directory.log();
@@ -60,6 +63,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
                 upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
+                // Pass the sockets and the lock to the new binary. `execute` returns only if it fails.
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();
                 return Err(binary.execute(&descriptors));
             }
@@ -82,7 +86,9 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
 async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) -> io::Result<()> {
     let mut request = String::new();
     (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
+    // The plugin's PID is needed to open a sandbox path that exists only in the plugin's mount namespace.
     let peer = stream.peer_cred()?.pid();
+    // A tag identifies an attachment. `crates/dns/src/request.rs` describes the requests.
     let problem = match request.trim().split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
         None if matches!(request.trim(), "ready" | "version") => None,
@@ -124,6 +130,7 @@ fn watch_mounts(mounts: File) -> Arc<Notify> {
     changed
 }
 
+/// Periodically closes the sockets in deleted sandboxes that `close_unmounted` cannot detect.
 async fn close_abandoned(sandboxes: Rc<RefCell<Sandboxes>>) {
     loop {
         sleep(PROCESSES_INTERVAL).await;

@@ -1,7 +1,8 @@
 //! Decides when to query each upstream server, and which response the client gets.
 //!
-//! The servers are queried in order. If a server does not respond in time, the next server is queried in parallel.
-//! Timeouts run from a server's first unanswered query, so only the first queries wait for a dead server.
+//! The servers are queried in order. If a server does not respond in time, the next server is queried in parallel. That
+//! delay is measured from the server's oldest unanswered query, not from the current query. So once a server has been
+//! dead for a while, new queries go to the next server at once.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -33,12 +34,13 @@ pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 /// How an upstream server has responded to earlier queries.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// When the oldest query after the server's last response was sent, which is when the server became unresponsive.
-    /// `None` if no query was sent after that response.
+    /// When the server became unresponsive: the time of the first query after its last response. `None` if no query was
+    /// sent after that response.
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever responded.
+    /// Whether the server has ever responded. Until a server has responded in a sandbox, `Handler` may also query it
+    /// from the host's network namespace.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -67,7 +69,8 @@ struct Pending {
 /// An NXDOMAIN or error response, which the client gets only if no other server has a better response.
 struct Fallback {
     response: Vec<u8>,
-    /// The response is held back while servers before this position in the upstream list may still respond.
+    /// The response is held back while servers before this position in the upstream list may still respond. An error
+    /// response has `usize::MAX`, so it waits for all servers.
     rank: usize,
 }
 
@@ -87,7 +90,9 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
     let mut nxdomain: Option<Fallback> = None;
     let mut failure: Option<Fallback> = None;
     loop {
+        // After NXDOMAIN, no further server is queried. Only the servers that are already queried can override it.
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
+        // The deadline is the time to query the next server, or else to use the fallback, or else to give up.
         let deadline = if asks_next {
             pending.iter().map(|server| server.silent_since + NEXT_SERVER).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {

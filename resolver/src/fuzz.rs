@@ -25,6 +25,8 @@ thread_local! {
     static NETWORK: Rc<NetworkIndex> = {
         let mut network = NetworkIndex::new("shop");
         network.domain = Some("lan".to_owned());
+        // Each line is `ID IPV4 IPV6 NAMES`. `@HOST/` marks a remote container. A local container's last name is the
+        // hash that identifies its attachment, here `tag`.
         let remote = (0..100).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} a\n"));
         network.replace_containers("", &("c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>()));
         Rc::new(network)
@@ -58,8 +60,8 @@ pub fn handle_message(message: &[u8]) {
 
 /// Forwards queries to servers that send anything at any time, with a simulated clock.
 ///
-/// For each query and server, the input has a byte for the delay, a byte for the length of the message, and the
-/// message.
+/// For each query and server, the input has a delay byte (in units of 40 ms), a length byte, and the message. The upper
+/// seven bits of the length byte are the message's length. Its lowest bit adds a valid response header.
 ///
 /// # Panics
 /// If a query takes too long, or the client gets a message that is not its response.

@@ -1,8 +1,8 @@
 //! The resolver's sockets on the gateway addresses, which are the host's own addresses in the container networks.
 //!
-//! These sockets serve the host itself, and containers whose queries miss the sockets in their sandbox: Kata
-//! Containers' virtual machines, containers of earlier releases, and containers that use another host's gateway as
-//! their DNS server.
+//! Most containers use the resolver's sockets inside their own network namespace. The gateways' sockets serve the
+//! remaining clients: the host itself, Kata Containers' virtual machines, containers of earlier releases, and
+//! containers that use another host's gateway as their DNS server.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,8 +27,8 @@ pub(crate) struct Gateways {
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
     listeners: BTreeMap<IpAddr, Listener>,
-    /// The rules that redirect port 53 to the sockets. `None` if the kernel has refused them; then the sockets bind
-    /// port 53.
+    /// The rules that redirect port 53 to the sockets' port, so that another DNS server can still bind port 53. `None`
+    /// if the kernel has refused the rules; then the sockets bind port 53.
     redirection: Option<GatewayRedirection>,
     /// Whether the kernel has ever accepted the rules. If so, a later error is treated as temporary.
     has_redirected: bool,
@@ -58,6 +58,7 @@ impl Gateways {
     /// failure is only logged, because most containers use the sockets in their own sandbox.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut wanted = NetworksByGateway::new();
+        // Queries from these local containers are redirected even if another DNS server listens on port 53.
         let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
@@ -76,6 +77,7 @@ impl Gateways {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
                 for (&gateway, names) in &wanted {
+                    // After an upgrade from 0.1.0, answer the queries that are queued in its sockets on port 53.
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
                 }
             }

@@ -1,4 +1,7 @@
 //! Answers or forwards the queries of one sandbox, or of one gateway.
+//!
+//! A gateway is the host's address in a container network. In a `NetworkIndex`, the field `servers` lists the gateways,
+//! and the field `forward` lists the configured upstream servers.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -59,6 +62,7 @@ pub(crate) struct Forwarding {
     /// Whether the name exists in a container network. If so, NXDOMAIN from an upstream server becomes an empty
     /// response.
     name_exists: bool,
+    /// Counts the query against its container's `MAX_FORWARDED` until this value is dropped.
     _permit: Option<Permit>,
 }
 
@@ -108,6 +112,7 @@ impl Handler {
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
+    /// Returns the key under which the limits count `peer`. A whole sandbox is one client, with the key `None`.
     fn client(&self, peer: SocketAddr) -> Client {
         (self.place == SocketLocation::Gateway).then(|| peer.ip())
     }
@@ -182,6 +187,7 @@ impl Handler {
     /// at the network's gateway.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
+        // An internal network's upstream servers count only if the container has no regular network.
         let with_servers =
             networks.iter().find(|network| network.internal == is_internal_only && !network.forward.is_empty());
         let servers = match with_servers {

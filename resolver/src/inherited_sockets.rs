@@ -13,7 +13,7 @@ use nix::sys::socket::{SockType, getsockopt, sockopt};
 /// address.
 #[derive(Debug, Default)]
 pub(crate) struct InheritedSockets {
-    /// The open DNS directory, on which the previous resolver held its flock(2).
+    /// The open directory `/run/cnm-dns`. Its flock(2) keeps a second resolver from running.
     pub(crate) lock: Option<File>,
     udp: HashMap<(u64, SocketAddr), UdpSocket>,
     tcp: HashMap<(u64, SocketAddr), TcpListener>,

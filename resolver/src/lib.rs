@@ -103,6 +103,8 @@ fn run() -> io::Result<()> {
 
     let directory = Directory::unlocked();
     directory.create()?;
+    // After an upgrade, a resolver executes the new binary and passes on its sockets. The resolver of 0.1.0 does not,
+    // so copy its sockets and stop it.
     descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {

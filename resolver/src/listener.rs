@@ -62,6 +62,8 @@ impl Listener {
 impl Sockets {
     /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
+        // For a redirected IPv4 loopback address, TCP binds 127.0.0.1 instead. A transparent proxy in the sandbox would
+        // intercept connections to any other IPv4 address.
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,
@@ -103,6 +105,7 @@ async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
             Reply::Nothing => {}
             Reply::Response(response) => send_or_drop(&socket, &response, peer),
             Reply::Forward(forwarding) => {
+                // Remove the finished tasks from the set.
                 while forwarded.try_join_next().is_some() {}
                 let listening = listening.clone();
                 forwarded.spawn_local(async move {
@@ -122,6 +125,8 @@ fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
     let _ = sendto(socket.as_raw_fd(), response, &SockaddrStorage::from(peer), MsgFlags::empty());
 }
 
+/// Accepts TCP connections, and serves each in its own task. The UDP socket `listening` only identifies the network
+/// namespace, so that `handler` can forward queries from inside the sandbox.
 async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handler: Rc<Handler>) {
     // Dropping the set closes all connections.
     let mut connections = JoinSet::new();

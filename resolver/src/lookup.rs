@@ -30,6 +30,7 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
     if let Some((network, addresses)) = networks.iter().find_map(|network| Some((network, network.resolve(name)?))) {
         return match query.kind {
             A | AAAA | ANY => respond(&address_records(query, addresses)),
+            // An alias like `example.com` may also exist in the public DNS, with records such as MX.
             _ if network.is_public_alias(name) => Lookup::OtherRecords,
             _ => respond(&[]),
         };
@@ -43,6 +44,8 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
         };
     }
 
+    // No container has the name. A network's domain, like `dns.podman`, exists itself although it has no address. Only
+    // containers have names below that domain, so an unknown name there is not forwarded.
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
         Lookup::OtherRecords
     } else if networks.iter().any(|network| network.is_in_domain(name)) {
@@ -54,8 +57,8 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
 
 /// Returns the A or AAAA records that the query asks for.
 ///
-/// Clients use the first address. So local containers come first, then remote containers by the distance of their host.
-/// Equally near containers are shuffled.
+/// Clients use the first address, so the order of `addresses` is kept: local containers first, then remote containers
+/// by the round-trip time to their host. Equally near containers are shuffled, to balance the load.
 fn address_records(query: &Query, addresses: &[Address]) -> Vec<Record<'static>> {
     let is_wanted = |address: &&Address| query.kind == ANY || address.ip.is_ipv4() == (query.kind == A);
     let mut addresses = addresses.iter().filter(is_wanted).peekable();

@@ -188,6 +188,7 @@ impl Query {
     /// Returns the maximum number of addresses to collect for the response. The limit is slightly more than the
     /// response can hold, so that an overlong list still overflows and sets the TC (truncated) bit.
     pub(crate) fn address_limit(&self) -> usize {
+        // The shortest address record is an A record, with 4 bytes of RDATA.
         self.max_response() / (RECORD + 4)
     }
 
@@ -228,6 +229,7 @@ impl Query {
             return None;
         }
 
+        // The question ends with two bytes each for the type and the class.
         let name_end = self.question_end - 4;
         let is_for_question = match read_u16(&message, QDCOUNT)? {
             // Some servers omit the question section in errors, truncated responses and responses to updates.
@@ -298,8 +300,10 @@ fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
     let (kind, length) = match record {
         Record::Address(IpAddr::V4(_)) => (A, 4),
         Record::Address(IpAddr::V6(_)) => (AAAA, 16),
+        // Each dot becomes a length byte. The first label's length and the final zero add two bytes.
         Record::Name(name) => (PTR, name.len() as u16 + 2),
     };
+    // The two zeros are the 32-bit TTL.
     response.extend([POINTER_TO_QUESTION, kind, IN, 0, 0, length].map(u16::to_be_bytes).as_flattened());
 
     match record {

@@ -71,8 +71,8 @@ impl NetworkIndex {
         Self { name: name.to_ascii_lowercase(), ..Self::default() }
     }
 
-    /// Updates the indexes after a file's container lines have changed from `old` to `new`. Parses only the lines that
-    /// differ.
+    /// Updates the indexes after one of the network's files in `/run/cnm-dns` has changed. `old` and `new` have one
+    /// line per container. Only the lines that differ are parsed.
     pub(crate) fn replace_containers(&mut self, old: &str, new: &str) {
         let old: HashSet<&str> = old.lines().collect();
         let new: HashSet<&str> = new.lines().collect();

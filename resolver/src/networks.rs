@@ -1,4 +1,5 @@
-//! Caches the networks, and reloads the files that have changed.
+//! Caches the networks, and reloads the files that have changed. The plugin `dnsname` writes one file per network, with
+//! the settings and the local containers. `overlay-agent` writes one file per network and remote host.
 //!
 //! Changes are detected by stat(2) when a query arrives. inotify is not used: a queue overflow would need the same
 //! scan, and the number of inotify instances per user is small.
@@ -69,6 +70,7 @@ struct WatchedNetwork {
     local: IndexedFile,
     /// The stat(2) metadata of the directory that lists the remote containers, as of the last read.
     hosts_version: Option<FileVersion>,
+    /// The files with the remote containers, one per host, by file name.
     hosts: HashMap<OsString, IndexedFile>,
     /// Until this time, the cached network is used without checking its files. `None` if a plugin has reported a
     /// change.
@@ -134,6 +136,7 @@ impl WatchedNetwork {
 
     /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
+        // Only the file's name shows whether the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
         let regular_version = FileVersion::of(&regular_path);
         let internal = regular_version.is_none();
@@ -149,6 +152,7 @@ impl WatchedNetwork {
         let text = fs::read_to_string(path).ok()?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
+        // 0.1.0 and earlier did not save the domain, so it is then inferred from the containers' names.
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
@@ -172,6 +176,7 @@ impl WatchedNetwork {
 
         let network = Rc::make_mut(&mut self.network);
         let capacity = self.hosts.len();
+        // `deleted` starts with all known files. Each file that is still listed moves back to `self.hosts`.
         let mut deleted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name();

@@ -1,7 +1,8 @@
 //! Redirects a sandbox's DNS queries to the resolver's sockets in that sandbox.
 //!
-//! The sockets avoid port 53, so that the container can run its own DNS server. There are two methods of redirection:
-//! stateless nftables rules, which need one socket per server address, and NAT, which needs conntrack.
+//! The sockets avoid port 53, so that the container can run its own DNS server. There are two methods of redirection.
+//! Stateless nftables rules are preferred. They need one socket per DNS server address, because only the socket's port
+//! shows which source address a response must get. NAT needs conntrack, which slows all connections of the sandbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -79,8 +80,9 @@ impl Redirection {
         std::iter::once(self.resolver()).chain(gateways).map(target).collect()
     }
 
-    /// Opens the missing sockets in the sandbox at `path`, and installs the redirection rules and the route. `previous`
-    /// is the redirection to replace, with the sockets that are already open.
+    /// Opens the missing sockets in the sandbox at `path`, and installs the redirection rules. Also adds a route to
+    /// `SECOND_RESOLVER` if the sandbox uses that address. `previous` is the redirection to replace, with the sockets
+    /// that are already open.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -93,6 +95,7 @@ impl Redirection {
         let sandbox = open(path)?;
         let no_sockets = OpenSockets::new();
         let open = previous.map_or(&no_sockets, |(_, open)| open);
+        // The kernel refuses the stateless rules in user namespaces.
         let preferred = if sandbox.is_in_user_namespace() { DnsMethod::Nat } else { DnsMethod::Stateless };
         let mut install =
             || sandbox.run(|| self.install_here(open, preferred, inherited)).map_err(|error| error.to_string());
@@ -105,6 +108,7 @@ impl Redirection {
         }
         let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER} in {path}: {error}"))?;
 
+        // Keep the route to `SECOND_RESOLVER` only while queries to that address are redirected.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
         if had_route && !(self.has_foreign_resolver && installed.is_redirected) {
@@ -146,6 +150,7 @@ impl Redirection {
             Ok(targets) => targets.values().copied().collect(),
             // Redirection has worked in this sandbox before, so treat the error as temporary.
             Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
+            // Without redirection, no query can arrive: 127.0.0.11 belongs to the other DNS server.
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
             // The kernel lacks the features to redirect packets, so listen on port 53 directly. The drawback is that a
             // DNS server in the container cannot bind `0.0.0.0:53`.
@@ -261,9 +266,11 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
-/// The evidence is an unconnected UDP socket with that address. If cnm's rules already redirect 127.0.0.11, such a
-/// socket belongs to a client, and is ignored.
+/// The evidence is an unconnected UDP socket with that address, and with a port outside of `PORTS`. There are two
+/// exceptions. A socket on port 53 in `inherited` is the resolver's own. And if cnm's rules already redirect
+/// 127.0.0.11, the socket belongs to a client.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
+    // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
     let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();

@@ -3,6 +3,9 @@
 //! The plugin `dnsname` writes one sandbox file per attachment. The file names the network namespace, and has the
 //! attachment's tag as its file name. A tag identifies an attachment: it consists of hashes of the network name, the
 //! container id and the interface name.
+//!
+//! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
+//! cookies.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -22,8 +25,8 @@ use crate::networks::{FileVersion, Networks};
 use crate::redirection::{Installed, RESOLVER, Redirection, detect_foreign_resolver, in_sandbox};
 use crate::upstream::Upstream;
 
-/// After this many consecutive scans without a process, a sandbox's sockets are closed. A runtime may need some time
-/// between creating the network namespace and starting the container.
+/// How many consecutive calls of `close_abandoned` must find no process in a sandbox before its sockets are closed. A
+/// runtime may need some time between creating the network namespace and starting the container.
 const MAX_ABANDONED_SCANS: u32 = 6;
 
 /// The resolver's sockets in all sandboxes and at all gateways.
@@ -86,6 +89,7 @@ impl Sandboxes {
     /// Calls [`Self::update_all`] if a file has changed since the last call. This must be cheap, because GC sends one
     /// `catch-up` request per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
+        // Do not trust a very recent modification time, because a further change could get the same time.
         let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
         let versions = settled(self.directory.networks()).zip(settled(self.directory.sandboxes())).map(Into::into);
         if versions.is_some() && versions == self.caught_up {
@@ -198,12 +202,14 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. The flag `has_own_resolver` is trusted without
-    /// looking for that server's socket, because Docker may start its DNS server only after the plugins have run.
+    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. A sandbox file's flag `has_own_resolver` says
+    /// that the runtime runs such a server. The flag is trusted without looking for the server's socket, because Docker
+    /// may start its DNS server only after the plugins have run.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
         }
+        // If this resolver already serves 127.0.0.11 in the sandbox, it keeps that address.
         if self.open.get(&file.inode).is_some_and(|open| !open.redirection.has_foreign_resolver) {
             return Ok(false);
         }
@@ -222,6 +228,7 @@ impl Sandboxes {
         let open = open.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
         let path = find_netns_path(file, peer)
             .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
+        // The resolver has left 127.0.0.11 to another DNS server, which may have exited since.
         if open.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
             return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
         }

@@ -42,6 +42,7 @@ pub(crate) fn replace_0_1_0(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
     Ok(descriptors)
 }
 
+/// Returns the running resolver if it is from 0.1.0, the only resolver that does not know the request `version`.
 fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
     let stream = UnixStream::connect(directory.socket()).ok()?;
     let process = RunningProcess::open(socket::peer(&stream)?, &[]);

@@ -98,6 +98,8 @@ impl Upstream {
         })
     }
 
+    /// Retransmits the query until a response or an error arrives. The caller enforces the timeout by dropping the
+    /// future.
     async fn exchange_by_udp(&self, query: &Query, socket: UdpSocket) -> io::Result<Vec<u8>> {
         let sent = SentQuery::new(self, socket.local_addr()?.port());
         let message = query.with_id(sent.id);

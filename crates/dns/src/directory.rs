@@ -23,7 +23,8 @@ const ROOT: &str = "/run/cnm-dns";
 /// The file name suffix that marks an internal network. If all networks of a container are internal, the host does not
 /// forward its queries.
 const INTERNAL: &str = "%int";
-/// COMPAT(0.1.0-beta): the PID file that aardvark-dns writes to the directory of the network files.
+/// COMPAT(0.1.0-beta): the PID file that aardvark-dns, the DNS server of that release, writes to the directory of the
+/// network files.
 pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
 /// The longest network name that is used as a file name. Longer names are hashed, because Linux limits file names to
 /// 255 bytes.
@@ -33,6 +34,7 @@ const MAX_NAME: usize = 200;
 #[derive(Debug)]
 pub struct Directory {
     root: PathBuf,
+    /// The DNS lock, `/run/cnm-dns.lock`. `None` if the directory was opened with `unlocked`.
     _lock: Option<File>,
 }
 
@@ -242,6 +244,7 @@ impl Directory {
         if text.is_empty() {
             return remove(&path);
         }
+        // `overlay-agent` writes without the DNS lock, so it must not share the plugins' temporary file.
         replace(&path, &self.root.join("new-host"), text)
     }
 

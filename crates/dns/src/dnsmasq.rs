@@ -66,6 +66,7 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
 /// Returns the dnsmasq process in the PID file, or `None` if it has exited or another process has reused the PID.
 fn process(directory: &Path) -> io::Result<Option<RunningProcess>> {
     let id = fs::read_to_string(directory.join("pidfile"))?.trim().parse();
+    // Recognise dnsmasq by the arguments with which podman's plugin starts it.
     let configuration = format!("--conf-file={}", directory.join("dnsmasq.conf").display());
     Ok(id.ok().and_then(|id| RunningProcess::open(id, &["-u", "root", &configuration])))
 }

@@ -3,6 +3,12 @@
 //!
 //! The plugin `dnsname` writes this host's containers to one file per network, under the lock `/run/cnm-dns.lock`.
 //! `overlay-agent` writes the containers of other hosts to separate files.
+//!
+//! Each attachment also gets a sandbox file, which holds the path of its network namespace. The file's name is the
+//! attachment's tag: hashes of the network name, the container id and the interface name.
+//!
+//! Two earlier DNS servers may still run: the dnsmasq of podman's own `dnsname` plugin, and the aardvark-dns of cnm
+//! 0.1.0-beta. ADD takes over their names, and stops them.
 
 #![forbid(unsafe_code)]
 
@@ -36,7 +42,8 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether the sandbox path that ADD has saved takes precedence over `sandbox`.
+    /// Whether the sandbox path that ADD has saved takes precedence over `sandbox`. True for a CHECK or REPAIR that
+    /// covers only the host's side of the attachment.
     keeps_sandbox: bool,
 }
 
@@ -79,6 +86,7 @@ impl DnsServer for HostDns {
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
+            // `gateway_only` means that the runtime has its own DNS server at 127.0.0.11, as Docker does.
             directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: entry.gateway_only, ..sandbox })?;
         }
         resolver::update(&directory, &tag)
@@ -104,6 +112,8 @@ impl DnsServer for HostDns {
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
         let check = if has_sockets { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
+        // A container of an earlier release may have no sandbox file. Its DNS works as long as that release's DNS
+        // server listens on the gateways.
         if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
@@ -184,8 +194,9 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     Ok(gateways)
 }
 
-/// Removes attachments from a network's DNS file, deletes their sandbox files, and notifies the resolver. The resolver
-/// exits if no container is left.
+/// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
+/// `remove` deletes the attachments' lines from the network's file. `find_sandboxes` returns the tags of the sandbox
+/// files to delete.
 ///
 /// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(
@@ -203,7 +214,8 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file: the resolver would read all networks again.
+            // Do not rewrite an unchanged file: the resolver would read all networks again. Only delete the second file
+            // that may remain after the network has changed between internal and regular.
             directory.remove_other_kind(name, network)?;
         } else {
             directory.write(name, network)?;

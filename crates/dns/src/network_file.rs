@@ -5,10 +5,11 @@
 //! optional, and replace the host's DNS servers. Each other line is a container: `ID IPV4 IPV6 NAMES`. Commas separate
 //! the values of a field.
 //!
-//! The last name of a local container is its attachment's tag, by which DEL finds the line. The id of a container on
-//! another host begins with `@` and that host's tunnel address.
+//! In a local container's line, the last item of `NAMES` is not a DNS name. It is the attachment's tag: a hash of the
+//! container id and the interface name, by which DEL finds the line.
 //!
-//! In this file, a tag is the hash of the attachment's container id and interface name.
+//! The `ID` of a container on another host is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
+//! round-trip time to that host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -30,7 +31,8 @@ const FOREIGN: &str = "-";
 pub struct RemoteEntry {
     /// The tunnel address (VTEP) of the container's host.
     pub host: IpAddr,
-    /// The round-trip time to the container's host. Zero if the host is near, or the time is unknown.
+    /// The round-trip time to the container's host, by which the resolver lists nearer containers first. Zero if the
+    /// host is near, or the time is unknown.
     pub round_trip: Duration,
     /// The container id.
     pub id: String,
@@ -138,6 +140,7 @@ impl NetworkFile {
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
         let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([FOREIGN]).collect();
         let line = line(FOREIGN, &[address], &names);
+        // `names` always ends with the placeholder tag, so a single item means that no name is valid.
         if names.len() > 1 && !self.local.contains(&line) {
             self.local.push(line);
         }

@@ -1,4 +1,4 @@
-//! The functions for `overlay-agent`: read the names of local containers, and write the names of remote containers.
+//! Reads the names of local containers, and writes the names of remote containers, on behalf of `overlay-agent`.
 //!
 //! A network has one file per remote host, so that a change writes only a few lines. These files need no lock, because
 //! only `overlay-agent` writes them. The lines have the format of [`NetworkFile`](crate::NetworkFile).

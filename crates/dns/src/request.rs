@@ -1,4 +1,4 @@
-//! The requests to `cnm-resolver`.
+//! Sends requests to the control socket of `cnm-resolver`.
 //!
 //! A request is a line of text. The response is `ok` or an error message.
 //! - `update TAG`: opens or closes the sockets in an attachment's sandbox, according to its sandbox file. Without a
@@ -10,9 +10,11 @@
 //! - `ready`: responds when the sockets in all sandboxes are open.
 //! - `version`: like `ready`.
 //!
-//! The module `upgrade` lists the requests that earlier releases do not know.
+//! `add` and `version` duplicate other requests to detect the resolver of 0.1.0. That resolver responds to them with
+//! `unknown request`, and the caller then replaces it.
 //!
 //! A tag identifies an attachment: it consists of hashes of the network name, the container id and the interface name.
+//! The sandbox file with that name holds the path of the attachment's network namespace.
 
 use std::io;
 use std::os::unix::net::UnixStream;

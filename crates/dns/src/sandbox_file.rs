@@ -1,5 +1,5 @@
-//! The file that tells the resolver the network namespace of an attachment: `INODE NETWORK PATH`, and the optional
-//! lines `cookie NUMBER` and `own-resolver`.
+//! Parses and prints a sandbox file, from which the resolver learns an attachment's network namespace. The first line
+//! is `INODE NETWORK PATH`. The lines `cookie NUMBER` and `own-resolver` may follow.
 
 use std::fmt;
 use std::fs;
@@ -18,7 +18,8 @@ pub struct SandboxFile {
     pub path: String,
     /// The inode of the network namespace. If `path` leads to a different inode, the sandbox was deleted.
     pub inode: u64,
-    /// The cookie of the network namespace. The kernel reuses inodes, but not cookies. `None` before Linux 5.14.
+    /// The network namespace's unique id (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not cookies. `None` before
+    /// Linux 5.14.
     ///
     /// COMPAT(0.1.0): also `None` in the files of that release.
     pub cookie: Option<u64>,

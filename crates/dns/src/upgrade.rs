@@ -26,8 +26,10 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
     Ok(ask(directory, "update")?.is_some())
 }
 
-/// Whether the DNS server of an earlier release listens on the gateways. `response` is the response to `check`. All
-/// containers of 0.1.0-beta, and the Docker containers of 0.1.0, send their queries only to a gateway.
+/// Whether the DNS server of an earlier release listens on the gateways. All containers of 0.1.0-beta, and the Docker
+/// containers of 0.1.0, send their queries only to a gateway.
+///
+/// `response` is the resolver's response to `check` without a tag. `unknown request` shows that 0.1.0 is running.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
@@ -37,6 +39,7 @@ fn lock_file(directory: &Directory) -> PathBuf {
     directory.path().join("server.lock")
 }
 
+/// Finds the aardvark-dns processes that serve cnm's network files.
 fn processes(directory: &Directory) -> Result<Vec<RunningProcess>, KernelError> {
     let networks = directory.networks();
     find_by_arguments(&["--config", &networks.to_string_lossy()])

@@ -47,11 +47,12 @@ fn common_supernet(first: IpNet, second: IpNet) -> Option<IpNet> {
 }
 
 /// Makes other programs' firewalls forward the packets of `subnets`, and deletes cnm's accept rules for any previous
-/// pod subnets. Returns 1 if the rules had to be written, and 0 otherwise.
+/// pod subnets. Returns the number of changes for the metrics: 1 if the rules had to be written, and 0 otherwise.
 ///
 /// The list of subnets is stored in the link alias (`ip link set … alias`) of the tunnel device. If a later call finds
 /// a different list there, it knows that the installed rules are for other subnets, and deletes them first.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
+    // The rules belong to no container, so their label has only the pseudo network name `OWNER`.
     let owner = Owner::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
     let mut alias = format!("{ALIAS_PREFIX}{}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));
@@ -67,6 +68,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     let installed = lock.kernel().firewall().install(&owner, &intents);
     drop(lock);
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
+    // Add the subnets to their firewalld zone without the host lock, because firewalld can be slow.
     installed.and_then(|()| kernel.firewall().add_to_zones())?;
     Ok(1)
 }

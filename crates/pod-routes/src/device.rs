@@ -50,7 +50,7 @@ impl Mode {
         if matches!(self, Self::Wireguard) { WIREGUARD } else { VXLAN }
     }
 
-    /// The bytes that the tunnel adds to each packet.
+    /// Returns how many bytes the tunnel adds to each packet. `address` is this node's underlay address.
     pub(crate) const fn overhead(self, address: IpAddr) -> u32 {
         let ip_header = if address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
         let tunnel_headers = match self {
@@ -110,6 +110,7 @@ pub(crate) fn apply(kernel: &mut Linux, changes: &[Change]) -> anyhow::Result<us
 }
 
 /// Finds or creates the tunnel device that `mode` needs, and deletes another mode's device. A new device is down.
+/// `address` is this node's underlay address. Only a VXLAN device uses `address` and `mac`.
 pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, mac: Mac) -> anyhow::Result<Link> {
     let vxlan = Vxlan { vni: VNI, port: mode.port(), local: address, group: None, underlay: 0, learning: false };
     let (kind, mac, unused_device) = match mode {
@@ -173,6 +174,7 @@ pub(crate) fn configure(
     // The kernel deletes the routes of a link together with its last address, so add addresses before deleting any.
     let missing = gateways.iter().filter(|gateway| !existing.contains(gateway));
     changes.extend(missing.map(|net| Change::AddAddress(name(), Address::without_dad(*net))));
+    // Gateway addresses are /32 or /128. Other addresses, such as the IPv6 link-local address, stay.
     let stale = existing.iter().filter(|net| net.prefix_len() == net.max_prefix_len() && !gateways.contains(net));
     changes.extend(stale.map(|net| Change::DeleteAddress(name(), Address::without_dad(*net))));
     apply(kernel, &changes)

@@ -1,4 +1,7 @@
-//! The routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//! Computes and installs the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//!
+//! A node's gateway address is the first address of its `podCIDR`. With VXLAN, it is the next hop of the route to that
+//! `podCIDR`. A neighbour entry maps it to a MAC address, and an FDB entry maps the MAC address to the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -101,7 +104,8 @@ pub(crate) struct Entries {
     /// The FDB: maps the MAC address of each node's VXLAN device to that node's underlay address.
     fdb: BTreeMap<[u8; 6], IpAddr>,
     wireguard_peers: BTreeMap<PublicKey, WireguardPeer>,
-    /// The elements of the nftables sets. `PodTable` reads and writes them.
+    /// The elements of the nftables sets: the nodes' addresses, and the `podCIDRs` that are routed without a tunnel.
+    /// `PodTable` reads and writes them.
     pub(crate) elements: PodElements,
 }
 

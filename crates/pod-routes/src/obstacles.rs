@@ -12,7 +12,7 @@ use crate::entries::{NO_LINK, overrides_pod_route};
 use crate::peer::Peer;
 
 /// Reports the unreachable nodes as one problem per severity. Each problem describes the first such node, and counts
-/// the others.
+/// the others. A peer's `obstacle` is the conflict of addresses or modes that makes the peer unreachable.
 pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for severity in [Severity::Critical, Severity::Error] {

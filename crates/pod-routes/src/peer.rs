@@ -1,6 +1,8 @@
 //! Chooses the path from this node to another node.
 //!
 //! Both nodes of a pair choose the same path, because strict `rp_filter` drops replies that arrive by another link.
+//!
+//! An advertisement is the content of cnm's annotation on a Node: the node's mode, and the data that this mode needs.
 
 use std::net::IpAddr;
 
@@ -29,9 +31,12 @@ pub struct Peer {
     pub address: Option<IpAddr>,
     /// The peer's `podCIDRs` and their paths, for the address families in which this node has pods.
     pub routes: Vec<(IpNet, Path)>,
+    /// The MAC address of the peer's VXLAN device.
     pub(crate) mac: Mac,
+    /// The peer's WireGuard key. `None` in other modes.
     pub(crate) public_key: Option<PublicKey>,
-    /// Why the peer cannot be reached. The problem is critical if this node may be at fault.
+    /// Why the peer cannot be reached. If this node may be at fault, the problem is critical: it makes cnm's pod on
+    /// this node unready.
     pub(crate) obstacle: Option<Problem>,
 }
 
@@ -47,7 +52,8 @@ fn overlaps_pod_cidr(node: &Node, subnet: &IpNet) -> bool {
 }
 
 impl Peer {
-    /// Decides how the node `local` reaches the node `remote`. `None` if `remote` has no cnm or no `podCIDR`.
+    /// Decides how the node `local` reaches the node `remote`, whose name is `name`. Returns `None` if cnm has never
+    /// run on `remote`, or if `remote` has no `podCIDR`.
     pub(crate) fn new(local: &Node, local_advertisement: &Advertisement, name: &str, remote: &Node) -> Option<Self> {
         let remote_advertisement = remote.advertisement.as_ref()?;
         if remote.pod_cidrs.is_empty() {
@@ -89,7 +95,8 @@ impl Peer {
     }
 }
 
-/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet.
+/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet. The modes
+/// need no check, because nodes advertise addresses only in the mode `direct`.
 fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family) -> Option<IpAddr> {
     let local = local.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
     let remote = remote.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
@@ -123,6 +130,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
 }
 
 fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> Option<Problem> {
+    // `vxlan` and `direct` work together, because `direct` falls back to VXLAN.
     let is_compatible = match remote.mode {
         Mode::Vxlan | Mode::Direct => local_mode != Mode::Wireguard,
         Mode::Wireguard => local_mode == Mode::Wireguard && remote.public_key.is_some(),

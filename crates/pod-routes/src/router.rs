@@ -38,6 +38,7 @@ pub struct Settings {
 pub struct Router {
     settings: Settings,
     nodes: Nodes,
+    /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
     wiring: Option<Wiring>,
     changes: usize,
@@ -70,7 +71,8 @@ pub struct Wiring {
 /// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
 #[derive(Debug, PartialEq)]
 struct Summary {
-    /// The distinct netmasks of the `podCIDRs` that have direct routes.
+    /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
+    /// set and rule.
     direct_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     has_tunnel: bool,
@@ -163,6 +165,8 @@ impl Router {
         }
 
         let old_peer = wiring.peers.remove(name);
+        // An unreachable peer (one with an `obstacle`) changes the list of problems, which only `synchronize` computes.
+        // If two peers share a kernel entry, updating one peer could delete the entry that the other needs.
         for peer in old_peer.iter().chain(&new_peer) {
             if peer.obstacle.is_some() || wiring.peers.values().any(|other| other.shares_entry_with(peer)) {
                 return Ok(Update::NeedsFullSync);
@@ -333,6 +337,7 @@ pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
     device::delete(kernel, VXLAN)?;
     device::delete(kernel, WIREGUARD)?;
+    // Direct and `unreachable` routes outlive the tunnel device. Replacing them with an empty set deletes them.
     Entries::from_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, NO_LINK, &Entries::default())?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;

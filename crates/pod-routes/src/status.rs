@@ -1,4 +1,4 @@
-//! The status file, in which a node's daemon passes its problems to `cnm status`.
+//! Reads and writes the status file, in which the daemon `cnm-kubernetes` passes its node's problems to `cnm status`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use system::file::{Access, Durability};
 
 pub(crate) const FILE: &str = "/run/cnm/pod-network.json";
-/// If the status file is older than this, the daemon counts as stopped.
+/// If the status file is older than this, the daemon counts as stopped. A running daemon rewrites the file every few
+/// seconds.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// The JSON of the status file, which has one list for each severity.

@@ -43,6 +43,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
         return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
             .with_details(format!("for example: {command}")));
     };
+    // The subnet serves as the pool's id. Docker repeats the id in later calls, which find the network by it.
     Ok(json!({"PoolID": subnet, "Pool": subnet}))
 }
 
@@ -62,6 +63,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
 
+    // Find the network that `CreateNetwork` has saved. A network of another network driver is never saved.
     let Some(network) = with_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!(
@@ -89,6 +91,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     }
 
     let reservation = reservation(runtime, &network, requested)?;
+    // Let the overlay's driver parse the request, so that `host-local` gets the same address ranges as in an ADD.
     let overlay: Overlay = plugin::read_driver(&reservation)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
@@ -100,8 +103,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({"Address": with_prefix(address, subnet)}))
 }
 
-/// Frees a requested address that a stale endpoint still holds, because its container stopped while the driver was
-/// unreachable.
+/// Frees `address` if a stale endpoint still holds it. An endpoint becomes stale if its container stops while the
+/// driver is unreachable.
 ///
 /// # Errors
 /// If another container of Docker has the address.

@@ -101,7 +101,7 @@ pub(crate) struct PortBinding {
 }
 
 impl NetworkInfo {
-    /// Returns the name of an endpoint's container, or `None` if Docker does not know the endpoint.
+    /// Returns the name of the container that has the endpoint `id`, or `None` if Docker does not know the endpoint.
     pub(crate) fn container_name(&self, id: &str) -> Option<&str> {
         self.containers.values().find(|endpoint| endpoint.id == id).map(|endpoint| endpoint.name.as_str())
     }

@@ -1,9 +1,9 @@
 //! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after
 //! `Join`, and then takes an interface from the host.
 //!
-//! The plugins connect a temporary namespace instead. The driver then moves the interface to the host, and Docker moves
-//! it into the container and sets its name and addresses. `container::describe` restores the other settings that the
-//! moves have reset.
+//! The plugins connect a temporary namespace instead. The driver then moves the interface to the host. Docker moves it
+//! into the container, and sets its name and addresses. Each move resets the interface's other settings, such as its
+//! routes, so `container::describe` restores them after the container has started.
 
 use std::io;
 use std::path::Path;
@@ -74,12 +74,13 @@ pub(crate) fn connect(
 /// Waits until Docker has created the namespace of a container that `Join` has connected, and opens the resolver's
 /// sockets there.
 ///
-/// `container::describe` would open the sockets only after the container has started, so its first DNS queries would
-/// fail. This function is early enough, because Docker takes much longer to configure the new namespace.
+/// `container::describe` would open the sockets only after the container has started, so the container's first DNS
+/// queries would fail. Docker does not wait for this function. But opening the sockets takes much less time than Docker
+/// needs between creating the namespace and starting the container.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();
-    // If the container cannot be started, Docker deletes the endpoint.
+    // Stop waiting if the saved attachment disappears: Docker deletes the endpoint of a container that cannot start.
     while start.elapsed() < START_TIMEOUT && runtime.cache.read_again(attachment).is_some() {
         let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL)
             .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot wait for {netns}: {error}")))?;

@@ -1,5 +1,8 @@
 //! Removes the endpoints that Docker has deleted without telling the driver, after a crash or while the driver was
 //! unreachable.
+//!
+//! An endpoint has two files. `CreateEndpoint` saves Docker's request in the endpoint file (`saved::endpoint_path`).
+//! `Join` saves the CNI attachment, whose `container_id` is Docker's endpoint id.
 
 use std::path::Path;
 
@@ -41,6 +44,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
             eprintln!("{error}");
         }
+        // Delete the endpoint files that have no attachment.
         let connected = runtime.attachments()?;
         saved::delete_endpoints(&network.metadata.id, |id| {
             connected.iter().all(|attachment| attachment.container_id != id)
@@ -49,8 +53,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Disconnects the endpoints of a network that Docker's `info` does not list. Read `attachments` before `info`, or a
-/// container that starts in between would be disconnected.
+/// Disconnects the endpoints that are missing in `info`, the network's description from Docker's API. The caller must
+/// read `attachments` before `info`, or a container that starts in between would be disconnected.
 pub(crate) fn disconnect_forgotten(
     runtime: &Runtime,
     network: &NetworkConfig,

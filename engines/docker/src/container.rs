@@ -1,5 +1,8 @@
 //! Adds a container's id, names and published ports to its attachment. Docker reports them only after the container has
 //! started.
+//!
+//! An attachment's `container_id` is Docker's endpoint id. Until the names are added, the attachment's capabilities
+//! have the key `STARTING_UNTIL`, which `Join` sets to mark a starting container.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +30,7 @@ use crate::messages::EndpointRequest;
 use crate::{before_27, endpoint};
 
 /// Fetches a container's names and ports from Docker after `Join`, and passes them to the plugins. Containers on other
-/// hosts can then resolve the names. With `ingress`, all hosts also publish the ports.
+/// hosts can then resolve the names. If the network has the option `ingress`, all hosts also publish the ports.
 ///
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
@@ -83,6 +86,7 @@ fn follow_docker(
     selected.into_iter().try_for_each(|attachment| describe(runtime, attachment, &info, timeout)).and(disconnected)
 }
 
+/// Fetches the container of the attachment `listed` from Docker's API, and applies the container's names and ports.
 fn describe(runtime: &Runtime, listed: &Attachment, network: &NetworkInfo, timeout: Duration) -> Result<(), Error> {
     let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
@@ -105,6 +109,7 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
         return Ok(());
     }
 
+    // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
@@ -150,11 +155,13 @@ pub(crate) fn add_description(attachment: &mut Attachment, container: &Container
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
     capabilities.insert("portMappings".into(), shared.into());
+    // Only Docker publishes the remaining ports. They are saved for `cnm graph`, and no plugin receives them.
     capabilities.insert(DOCKERS_PORTS.into(), local.into());
 }
 
-/// Whether a port can be an ingress port: it must be TCP, and not bound to one host address. A UDP server's replies
-/// would take the default route through Docker's interface instead of the overlay.
+/// Whether all hosts can publish a port: it must be TCP, and not bound to one host address. UDP does not work, because
+/// the server's replies would miss the overlay. They would take the container's default route, which uses the second
+/// interface that Docker adds.
 fn works_on_all_hosts(mapping: &Value) -> bool {
     mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
 }
@@ -172,7 +179,8 @@ fn ports(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
                 continue;
             };
             let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": protocol});
-            // Docker lists a port without an address twice, for IPv4 and for IPv6.
+            // Docker lists a port without a host address twice, for `0.0.0.0` and for `::`. Merge such a pair into one
+            // mapping without `hostIP`.
             match address.as_str() {
                 "::" if is_at("0.0.0.0") => continue,
                 "0.0.0.0" if is_at("::") => {}

@@ -1,4 +1,4 @@
-//! The calls for a container: `CreateEndpoint`, `Join` and `DeleteEndpoint`.
+//! Handles Docker's calls for a container: `CreateEndpoint`, `Join` and `DeleteEndpoint`.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -74,6 +74,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
     // The address is reserved under a placeholder container id, and must be released before ADD can assign it. Lock
     // exclusively, so that no other container takes the address in between.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
+    // Docker before version 27 creates the container's network namespace only after `Join`.
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
     let ifname = match ifname {
         Some(ifname) => ifname,
@@ -90,9 +91,11 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         capabilities: Object::from_iter([
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
+            // Inform `dnsname` that Docker's embedded DNS server occupies 127.0.0.11 in the container.
             (GATEWAY_ONLY.into(), json!(true)),
             // Docker requests no IPv6 address for a container that has switched IPv6 off.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
+            // Mark the container as starting, until its names and ports are fetched from Docker's API.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
         ]),
         ..Attachment::default()

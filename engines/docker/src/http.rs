@@ -11,7 +11,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The size limit for the headers of a message, and for the body of a request.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Reads a call: its name, like `NetworkDriver.Join`, and the JSON document.
+/// Reads Docker's HTTP request. Returns the call's name from the URL path, like `NetworkDriver.Join`, and the JSON
+/// body.
 pub(crate) fn read_request(connection: &UnixStream) -> io::Result<(String, Value)> {
     connection.set_read_timeout(Some(TIMEOUT))?;
     parse_request(&mut BufReader::new(connection))

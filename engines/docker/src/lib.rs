@@ -1,12 +1,14 @@
 //! The network driver `cnm-overlay` of Docker Engine: one network on several hosts, without Swarm.
 //!
-//! Docker calls a driver by HTTP on a Unix socket. systemd accepts the connections, and starts `cnm` under the name of
-//! the driver for each of them, with the connection as stdin. A process answers one call.
+//! Docker calls a driver by HTTP on a Unix socket. For each connection, systemd starts the binary `cnm` under the name
+//! `cnm-overlay`, with the connection as stdin. That process handles one call.
 //!
-//! The calls for a container come in this order: `RequestAddress`, `CreateEndpoint`, `Join`; when it ends, `Leave`,
-//! `DeleteEndpoint`, `ReleaseAddress`. `Join` connects it with the CNI plugins, like `cnm connect`. Docker adds a
-//! second interface, which has the default route and the published ports, as for its own overlay networks. With
-//! `ingress`, `portmap` publishes them on all hosts.
+//! When a container starts, Docker calls `RequestAddress`, `CreateEndpoint` and `Join`. When the container stops,
+//! Docker calls `Leave`, `DeleteEndpoint` and `ReleaseAddress`.
+//!
+//! `Join` connects the container by running the CNI plugins, like `cnm connect`. Docker adds a second interface, which
+//! has the default route and the published ports, as for its own overlay networks. If the network has the option
+//! `ingress`, the plugin `portmap` also publishes the ports on all hosts.
 
 mod addresses;
 mod api;
@@ -54,6 +56,7 @@ fn serve() -> Result<(), Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
     let failed = |error: io::Error| Error::new(Code::Io, format!("cannot communicate with Docker: {error}"));
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
+    // stdin is not a socket if a user has started the driver by hand.
     if connection.local_addr().is_err() {
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
             .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
@@ -107,6 +110,7 @@ fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error
             clean_up::clean_up(runtime);
             Ok(json!({"Implements": ["NetworkDriver", "IpamDriver"]}))
         }
+        // The scope `local` needs no Swarm. `GwAllocChecker` makes Docker send the call `GwAllocCheck`.
         "NetworkDriver.GetCapabilities" => Ok(json!({"Scope": "local", "GwAllocChecker": true})),
         // Tell Docker not to reserve a gateway address, because each host has its own gateway.
         "NetworkDriver.GwAllocCheck" => Ok(json!({"SkipIPv4": true, "SkipIPv6": true})),

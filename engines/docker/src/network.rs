@@ -1,4 +1,7 @@
 //! Handles `CreateNetwork` and `DeleteNetwork`, and fetches a network's name, which only Docker's API reports.
+//!
+//! `CreateNetwork` saves the network without a name. The function `complete` adds the name later, usually when the
+//! first container starts. Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -152,11 +155,13 @@ fn check_subnets_are_free(
     }
 }
 
-/// Fails if an existing overlay restricts outbound traffic by an option that the user has not repeated in
-/// `docker network create`. `joined` has the overlay's settings, and `stated` has the command's.
+/// Fails if Docker's network joins an existing overlay that restricts outbound traffic, and the user has not repeated
+/// the restricting option. `stated` has the settings from `docker network create`. `joined` also has the settings that
+/// are inherited from the existing overlay.
 ///
-/// Docker's containers bypass such a restriction through Docker's own gateway and resolver, so the user must state the
-/// option explicitly.
+/// An inherited restriction would silently have no effect, because Docker's containers use Docker's own gateway and
+/// resolver. With `--internal`, Docker enforces the restriction itself. Repeating another option only confirms that the
+/// user knows that it has no effect.
 fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
     let name = &joined.name;
     if stated.internal {
@@ -237,7 +242,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     Ok(json!({}))
 }
 
-/// Recovers the configuration of a network whose file is damaged from one of its saved attachments.
+/// Recovers the configuration of the network `id`, whose file is damaged. Each saved attachment has a copy of it.
 fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
     let attachments = runtime.attachments()?;
     let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
@@ -255,6 +260,7 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
 /// Removes a network that Docker has deleted, and the stale state of its endpoints.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
+    // If cnm or podman has the same network, disconnect only Docker's own endpoints.
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
     attached_to(&attachments, &network.name)
         .filter(|attachment| !is_shared || is_endpoint(network, attachment))
@@ -265,6 +271,7 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 
 /// Removes the saved networks that Docker does not know, for example because its data directory was deleted.
 fn forget_deleted_networks(runtime: &Runtime) {
+    // Keep a recently saved network without a name: Docker may still be creating it, so its API does not list it yet.
     let is_new = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
@@ -301,7 +308,7 @@ pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error>
 }
 
 /// Returns a network's CNI configuration. The first call fetches the name, IP ranges and labels from Docker's API, and
-/// saves them. The default VNI is derived from the name, so it is the same on all hosts.
+/// saves them. The name is needed for the default VNI: unlike Docker's network id, it is the same on all hosts.
 ///
 /// # Errors
 /// If Docker does not report the name, or the network conflicts with an existing network.
@@ -338,6 +345,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
 
     let mut new = network.to_new_network();
+    // `existing` is the overlay with the same name that cnm or podman already has on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Docker, &networks)?;
     check_inherited_options(&network, &new)?;
     network.options = new.options;
@@ -350,6 +358,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
     network.write()?;
+    // Advertise the overlay's settings to the other hosts.
     definitions::define(&cni);
     Ok(cni)
 }

@@ -15,7 +15,8 @@ pub const AGENT: &str = "/run/pod/overlay-agent.toml";
 pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
 /// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
-/// The overlay's desired CNI configuration. The process `agent` writes it, and the process `network` installs it.
+/// The desired CNI configuration in the mode `overlay`. The process `cnm-kubernetes agent` writes it, and a more
+/// privileged process copies it to `INSTALLED`.
 pub const NETWORK: &str = "/run/pod/network.json";
 /// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";
@@ -30,7 +31,8 @@ pub fn installed() -> Option<Value> {
     serde_json::from_str(&read(INSTALLED)?).ok()
 }
 
-/// Records for kubelet's probes that the daemon is alive, and the `failure` for which the node is not ready.
+/// Updates the state file for kubelet's probes. Its content is `failure`, the reason why the node is not ready. Its
+/// modification time shows that the daemon is alive.
 pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
     write(STATE, failure.unwrap_or_default(), Access::Private)?;
     File::open(STATE).and_then(|file| file.set_modified(SystemTime::now())).with_context(|| format!("touch {STATE}"))

@@ -1,4 +1,5 @@
-//! What the daemon reads from the Kubernetes API and writes to it, independent of the client.
+//! Defines the Node events that `cnm-kubernetes` receives, and the patch that it sends. These types do not depend on
+//! the Kubernetes client library.
 
 use pod_routes::{Advertisement, Node, Nodes};
 
@@ -15,14 +16,14 @@ pub enum NodeEvent {
 pub enum Connectivity {
     /// The node has no critical problem.
     Connected,
-    /// The node has a critical problem.
+    /// The node has a critical problem, for example most other nodes do not answer its pings.
     CutOff,
 }
 
 /// A change of this node's object in the API.
 #[derive(Debug)]
 pub struct NodePatch<'a> {
-    /// The new value of cnm's annotation.
+    /// The new value of cnm's annotation, from which the other nodes learn how to reach this node.
     pub advertisement: &'a Advertisement,
     /// Whether to clear the condition `NetworkUnavailable`, which a cloud or an earlier pod network has set.
     pub clears_network_unavailable: bool,

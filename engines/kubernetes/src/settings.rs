@@ -24,7 +24,7 @@ pub struct Settings {
     pub unmasqueraded: Vec<IpNet>,
     /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
-    /// `POD_SUBNETS` of 0.2.0: the subnets of all pods.
+    /// `POD_SUBNETS`: the subnets of all pods. Only the mode `overlay`, the pod network of cnm 0.2.0, uses them.
     pub subnets: Vec<IpNet>,
     /// `ENCRYPTED` of 0.2.0: whether WireGuard encrypts pods' packets.
     pub encrypted: Option<bool>,
@@ -79,7 +79,7 @@ impl Settings {
         Ok(Self { node, mode, mtu, unmasqueraded, metrics, subnets, encrypted })
     }
 
-    /// The settings of the routed network.
+    /// Returns the settings for the routed modes: `vxlan`, `direct` and `wireguard`.
     #[must_use]
     pub fn routed(&self) -> pod_routes::Settings {
         let default = if self.encrypted == Some(true) { Mode::Wireguard } else { Mode::Vxlan };
@@ -91,7 +91,8 @@ impl Settings {
         }
     }
 
-    /// Chooses this node's mode. Without `MODE`, a cluster whose `nodes` advertise WireGuard stays encrypted.
+    /// Chooses this node's mode. If `MODE` is not set, an encrypted cluster stays encrypted: the node keeps `wireguard`
+    /// if its annotation has that mode. A node without an annotation selects `wireguard` if any other node has it.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
@@ -102,7 +103,8 @@ impl Settings {
         if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
     }
 
-    /// Combines the manifest with the `current` overlay's settings. `None` if neither has the pods' subnets.
+    /// Returns the settings for the mode `overlay`. The manifest's variables override `current`, the settings that the
+    /// overlay has so far. Returns `None` if there is neither `current` nor `POD_SUBNETS`.
     ///
     /// A variable that is not set keeps its current value. The exception is a manifest with `POD_SUBNETS`: there, as
     /// in 0.2.0, an empty `MTU` selects the largest MTU that fits.

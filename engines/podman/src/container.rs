@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::messages::{Request, status};
 use crate::rootless::check_driver;
 
-/// podman's option that names the interface of a container on the host.
+/// podman's option that sets a name for the host's end of a container's veth pair.
 const HOST_INTERFACE_NAME: &str = "host_interface_name";
 
 /// Connects a container, and returns its addresses for `podman inspect`.
@@ -39,6 +39,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         let holder = connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
         return Err(interface_exists(request, holder.filter(|other| other.network != *name)));
     }
+    // The interface does not exist, so a saved attachment for it is stale, for example after a crash of the host.
     if let Some(stale) = runtime.cache.read_again(&attachment) {
         connector.remove_stale(&stale)?;
     }
@@ -52,6 +53,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
         status(&result, ifname)
     });
     if connected.is_err() {
+        // Release the connector's locks, because `delete_unused_links` locks the network again.
         drop(connector);
         // Ignore an error of this clean-up: the original error is more useful.
         let _ = delete_unused_links(runtime, &attachment);
@@ -138,8 +140,9 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
 /// Deletes a network's bridge and other host links after its last container has left, because netavark does not notify
 /// drivers when a network is removed.
 ///
-/// An ingress network keeps its links, so that this host still publishes other hosts' ports. This requires cnm's copy
-/// of the network's file, by which `cnm repair` later detects the removal.
+/// An ingress network keeps its links, so that this host still publishes other hosts' ports. It does so only if cnm has
+/// saved a copy of podman's network file. `cnm repair` needs that copy to notice when podman has removed the network,
+/// and then deletes the links.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {

@@ -33,6 +33,8 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     check_driver(driver)?;
     let mut network: PodmanNetwork = serde_json::from_value(request.clone())
         .map_err(|error| Error::config(format!("cannot parse podman's description of the network: {error}")))?;
+    // `network` is the parsed request. `document` is its raw JSON, which becomes the response. New options go into
+    // both.
     let mut document = NetworkDocument::new(request);
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION) {
@@ -47,6 +49,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
             .with_details("name the interface of a container: podman run --network NETWORK:interface_name=net0"));
     }
 
+    // Add the default options from `/etc/cni/cnm.toml`. `choices` decides which of them apply to this network.
     let choices = Choices {
         driver: driver.with_mode(&options)?,
         internal: network.internal,
@@ -71,6 +74,8 @@ fn complete(
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
     let chosen = new.options.clone();
+    // An overlay inherits omitted settings from an overlay with the same name, on this host or in the cluster.
+    // `existing` is that overlay if cnm or Docker already has it on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !chosen.contains_key(*name)) {
         document.set_option(name, value);
@@ -98,12 +103,13 @@ fn complete(
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
-        // MTU 0 defers the choice to the first container's `setup`, because rootless podman's namespace has a different
-        // uplink than this process.
+        // With MTU 0, the first container's `setup` derives the MTU from the uplink. This process cannot do that:
+        // rootless podman runs `setup` in another network namespace, which has a different uplink.
         document.set_option("mtu", "0");
     }
 
     networks::create::checks::check_name_length(&new.name)?;
+    // Build the CNI configuration for the checks below. It is not saved: each `setup` generates it again.
     let mut conflist = new.conflist()?;
     network.add_routes(driver, &mut conflist)?;
     conflist.choose_missing_mtu();
@@ -120,6 +126,7 @@ fn complete(
     definitions::check_against_cluster(runtime, &network)?;
     check_configuration(runtime, &network)?;
     warn_of_missing_cluster(runtime, &network);
+    // If the network is an overlay, advertise its settings to the other hosts.
     definitions::define(&network);
     Ok(document.into_json())
 }

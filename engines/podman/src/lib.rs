@@ -1,8 +1,8 @@
 //! Drivers for netavark, which sets up the networks of podman 5: `overlay`, `cnm-bridge` and `cnm-macvlan`.
 //!
-//! The drivers are links to `cnm`. netavark executes them with the argument `create`, `setup`, `teardown` or `info`,
-//! and a JSON document on stdin. They translate podman's network to a CNI configuration, and connect containers as `cnm
-//! connect` does.
+//! Each driver's executable is a link to the binary `cnm`. netavark executes it with the argument `create`, `setup`,
+//! `teardown` or `info`, and a JSON document on stdin. The driver translates podman's network to a CNI configuration,
+//! and connects containers as `cnm connect` does.
 
 mod container;
 mod create;
@@ -46,6 +46,8 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),
+        // `setup` runs in a child process, which takes the next match arm. If one of the two processes is killed, the
+        // other disconnects the container. Both print their response themselves.
         ["setup", netns] => {
             block_signals()?;
             second_process::start(&runtime, driver, netns, &read_input()?).map(|()| None)
@@ -55,6 +57,7 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
             second_process::setup(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }
         ["teardown", netns] => {
+            // Do not wait for the kernel's RCU grace period (10 to 30 ms) after a link or a rule is deleted.
             system::grace_period::leave_to_others();
             block_signals()?;
             container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)

@@ -28,6 +28,7 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
     // Pass the child's warnings on to podman, which shows them. A write error cannot be reported anywhere.
     let _ = io::stderr().write_all(&output.stderr);
     let request = parse(input)?;
+    // A child without an exit code was killed by a signal.
     if output.status.code().is_none() {
         let undone = container::teardown(runtime, driver, netns, &request);
         let details = undone.err().map_or_else(|| "everything was undone".to_owned(), |error| error.to_string());

@@ -1,4 +1,5 @@
-//! The pod network of 0.2.0: one overlay for all pods. A cluster keeps it until the operator changes the mode.
+//! Finds the settings for the mode `overlay`, in which all pods share one `vxlan-overlay` network. A cluster that was
+//! installed with cnm 0.2.0 keeps this mode until the operator changes `MODE`. All other modes are called routed.
 
 pub mod network;
 pub mod nodes;
@@ -21,7 +22,8 @@ pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
     Some(OverlaySettings { subnets: subnets.collect(), encrypted: plugin["encrypted"] == true, mtu })
 }
 
-/// Returns the overlay's settings for a new node, as the other nodes advertise them. `None` if the cluster is routed.
+/// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
+/// `settings` override them. Returns `None` if `MODE` is not set and any node advertises a routed mode.
 ///
 /// # Errors
 /// If no node has advertised its mode yet.

@@ -21,6 +21,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
     let ranges = pod_cidrs.iter().map(|pod_cidr| Ok([range(node, settings, *pod_cidr)?]));
     let ranges = ranges.collect::<anyhow::Result<Vec<_>>>()?;
 
+    // With `podNetwork`, the overlay stays on a node without pods, and bridged frames pass kube-proxy's rules.
     let mut overlay = json!({
         "type": "vxlan-overlay",
         "vni": 244,

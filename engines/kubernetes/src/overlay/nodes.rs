@@ -29,7 +29,7 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     Ok(format!("address = \"{address}\"\nname = {name}\nseeds = {seeds}\nkey = {key}\nmetrics = \"{metrics}\"\n"))
 }
 
-/// Returns the addresses of the agents that the node `name` contacts first.
+/// Returns the addresses of the agents that the node `name` contacts first. `own` is that node's address.
 ///
 /// Every node contacts the first nodes of the list, so a new node is known at once. Every node also contacts its
 /// successors in the list, which keeps the cluster together while the first nodes are down.

@@ -19,6 +19,7 @@ pub(super) fn ping_all(
     let socket = open_icmp_socket(source)?;
     let mut awaited = BTreeSet::new();
     for destination in destinations {
+        // The upper 16 bits are the ICMP identifier. The lower 16 bits are the sequence number, which is always 0.
         let request = echo::request(destination, u32::from(identifier) << u16::BITS);
         // Sending fails for a destination without a route, which then counts as not replying.
         if socket.send_to(&request, (destination, 0)).is_ok() {
@@ -36,6 +37,7 @@ pub(super) fn ping_all(
         }
         socket.set_read_timeout(Some(remaining))?;
         let Ok((length, sender)) = socket.recv_from(&mut packet) else { continue };
+        // Any echo reply shows that its sender is reachable, so the identifier is not compared.
         if echo::reply_number(&packet[..length], sender.ip()).is_some() && awaited.remove(&sender.ip()) {
             replied.insert(sender.ip());
         }

@@ -50,6 +50,8 @@ impl Pods {
                 // Neither the link's name nor its alias shows that cnm created it. It may belong to another project's
                 // plugin, so leave it alone.
             } else if endpoint.netns_state != NetnsState::Exists {
+                // The pod is still in use, but its network namespace is not visible from cnm's container. So
+                // `cnm repair --watch` cannot restore the pod's host ports if another program deletes their rules.
                 hidden.push(format!("{pod} in {}", attachment.netns));
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(format!("{pod}: {error:#}"), ""));

@@ -55,12 +55,14 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Runs one round of pings, which waits less than a second for each address family.
+    /// Runs one round of pings, which waits less than a second for each address family. `wiring` has this node's
+    /// `podCIDRs`, and its routes to the other nodes.
     ///
     /// # Errors
     /// If the process lacks the capability `NET_RAW`.
     pub(crate) fn run(&mut self, wiring: &Wiring, nodes: &Nodes) -> io::Result<Vec<Problem>> {
         let sample = self.next_sample(wiring, nodes);
+        // Forget a target if its node is deleted or not `Ready`, or if its address or transport has changed.
         self.misses.retain(|target, _| targets_of(&target.node, wiring, nodes).contains(target));
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
 
@@ -114,6 +116,8 @@ impl Probes {
             }
         }
 
+        // Keep cnm's pod unready until the first reply. Otherwise a cut-off node would be ready during the first
+        // rounds, before any target has missed enough pings to count as unreachable.
         self.has_been_connected |= sample.is_empty() || !replied.is_empty();
         if !self.has_been_connected && !problems.iter().any(Problem::is_critical) {
             problems.push(Problem::critical("no other node has answered a ping yet", ""));

@@ -1,5 +1,9 @@
 //! One iteration ("round") of a routed node's reconciliation loop: correct the routes, write the CNI configuration,
 //! ping other nodes, and update this node's annotation.
+//!
+//! The annotation holds the node's advertisement: the mode and the data that other nodes need to reach it. The router's
+//! wiring is the state that it has configured in the kernel. The wiring is `None` while a full comparison of the routes
+//! with the kernel is pending. A critical problem makes cnm's pod unready.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -121,6 +125,7 @@ impl RoutedNode {
         if let Some(patch) = NodePatch::needed(node, &wiring.advertisement, connectivity(&problems))
             && let Err(error) = patch_node(patch).await
         {
+            // Put this error first, because the readiness probe shows only the first critical problem.
             problems.insert(0, critical(&error));
         }
         problems
@@ -128,6 +133,7 @@ impl RoutedNode {
 
     /// Gives the node its routes and its CNI configuration.
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
+        // The installed configuration is still an overlay if the operator has just switched to a routed mode.
         let has_overlay = files::installed().as_ref().and_then(settings_of).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("remove the overlay")?;

@@ -16,7 +16,8 @@ use kube::{Api, Client, Config, ResourceExt};
 use pod_routes::{Node, Nodes};
 use serde_json::json;
 
-/// The name of the annotation that holds a node's [`pod_routes::Advertisement`].
+/// The name of the annotation that holds a node's [`pod_routes::Advertisement`]: the mode and the data that other nodes
+/// need to reach the node.
 const ANNOTATION: &str = "cnm.dev/pod-network";
 /// The page size for listing nodes. Node objects are large, so small pages limit the memory usage.
 const PAGE_SIZE: u32 = 50;
@@ -44,6 +45,8 @@ pub(crate) fn watch_config(name: Option<&str>) -> watcher::Config {
 
 /// Lists all nodes, or only the node `name`, and then reports each change. The stream continues after an error.
 pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'static, anyhow::Result<NodeEvent>> {
+    // The watcher delivers a full list as `Init`, one `InitApply` per node, and `InitDone`. Collect these events into
+    // one `NodeEvent::All`.
     let mut listed = Nodes::new();
     let translate = move |event: Result<Event<core::Node>, watcher::Error>| {
         std::future::ready(match event {

@@ -47,7 +47,8 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // COMPAT(0.2.0): the manifest of that release has two containers, which run `agent` and `network`.
+        // COMPAT(0.2.0): the manifest of that release has two containers, which run `agent` and `network`. In the mode
+        // `overlay`, `run` also starts `agent` as a child process.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;
@@ -72,6 +73,7 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
+/// Makes the readiness probe fail until the pod network exists, and prepares the sysctls and the lock files.
 fn prepare() -> anyhow::Result<()> {
     files::report(Some("the node has no pod network yet"))?;
     make_network_sysctls_writable().context("make /proc/sys/net writable")?;

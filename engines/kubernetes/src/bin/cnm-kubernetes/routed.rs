@@ -29,6 +29,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let metrics =
         metrics::serve(settings.metrics).inspect_err(|error| log::warn(format!("{error:#}"))).unwrap_or_default();
     let mut node = RoutedNode::new(settings.clone())?;
+    // This child process restores the pods' rules if another program deletes them. It is started once the node has its
+    // CNI configuration.
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut events = api::watch_nodes(client, None);
     let mut reporter = Reporter::default();
@@ -40,6 +42,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             _ = terminate.recv() => break,
             error = watcher.failure() => return Err(error),
             Some(event) = events.next() => {
+                // `handle` applies most changes at once. The remaining changes need a round, which is then run early.
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
                 }

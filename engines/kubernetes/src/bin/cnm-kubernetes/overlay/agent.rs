@@ -17,7 +17,8 @@ use crate::api;
 
 const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT, "--socket", OVERLAY_AGENT_POD_SOCKET];
 
-/// Runs the agent until SIGTERM. The entries in the kernel stay, so the pods remain connected.
+/// Runs the agent until SIGTERM. The agent's FDB and neighbour entries stay in the kernel afterwards, so the pods
+/// remain connected.
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     drop_capabilities().context("drop capabilities")?;
@@ -58,7 +59,8 @@ fn drop_capabilities() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the configurations, and starts, reloads or stops the agent.
+/// Writes the agent's configuration and the overlay's CNI configuration. Then starts, reloads or stops the agent. Does
+/// nothing until the API has delivered both the nodes and the key.
 async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) -> anyhow::Result<()> {
     let Objects { nodes: Some(nodes), key: Some(key) } = objects else { return Ok(()) };
     let Some(node) = nodes.get(&settings.node) else {
@@ -79,9 +81,11 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         files::write(files::UNCHECKED_AGENT, &new, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT]).await;
         checked.context("the key in the Secret is not used, because it is invalid")?;
+        // Keep a copy of the key, from which the Secret is restored if it becomes empty.
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT, &new, Access::Private)?;
     }
+    // A separate, more privileged process polls this file, and installs it on the node.
     files::write(files::NETWORK, &format!("{network:#}\n"), Access::Private)?;
 
     if old.lines().next() != new.lines().next() {

@@ -37,9 +37,11 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
         return Ok(None);
     }
     let installed = files::installed();
+    // A node that already has the overlay keeps it.
     if let Some(current) = installed.as_ref().and_then(settings_of) {
         return Ok(settings.overlay(Some(current)));
     }
+    // Any other installed configuration is a routed one, which stays unless `MODE` selects the overlay.
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }
@@ -58,7 +60,9 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
     }
 }
 
+/// Takes the overlay's settings from the nodes' annotations. Returns `None` if the cluster uses a routed mode.
 async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
+    // Only the mode `overlay` writes a cluster key to cnm's Secret, so a cluster without a key is routed.
     if settings.mode.is_none() && !objects::has_key(client).await? {
         return Ok(None);
     }
@@ -68,7 +72,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     of_cluster(settings, &nodes)
 }
 
-/// Runs the processes `agent` and `network` until SIGTERM.
+/// Starts `agent` as a child process, and does the work of `network` in this process, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of 0.2.0 until MODE is set");
     if !settings.unmasqueraded.is_empty() {

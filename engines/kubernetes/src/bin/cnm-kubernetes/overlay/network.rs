@@ -16,9 +16,11 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How often the loop looks for a new configuration.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Installs each new configuration until SIGTERM. `agent` is `None` if the agent runs in another container.
+/// Installs each new CNI configuration that the process `cnm-kubernetes agent` writes to `files::NETWORK`, until
+/// SIGTERM. `agent` is that process, or `None` if it runs in another container.
 pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
+    // The empty placeholder is never started, so it never fails, and stopping it does nothing.
     let mut agent = agent.unwrap_or_else(|| Daemon::new(&[]));
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut applied = None;
@@ -38,6 +40,7 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
             applied = wanted;
         }
         let waiting = (!has_agent || applied.is_none()).then_some("overlay-agent does not run; see the log");
+        // Pass the reason why the node is not ready, if any, to the readiness probe.
         files::report(failure.0.as_deref().or(waiting))?;
 
         tokio::select! {
@@ -57,10 +60,12 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
     if let Some(installed) = files::installed()
         && !is_compatible(&installed, &serde_json::from_str(wanted)?)
     {
+        // The old network must be removed first. That fails while pods are still connected to it.
         let advice = "the podCIDR, POD_SUBNETS, MTU or ENCRYPTED has changed: delete the pods of this node";
         run_command("cnm", &["network", "rm", NETWORK]).await.context(advice)?;
     }
 
     files::write(files::INSTALLED, wanted, Access::Public)?;
+    // Despite its name, `--ingress` also sets up an overlay that is a pod network.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)
 }

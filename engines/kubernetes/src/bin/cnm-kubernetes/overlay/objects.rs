@@ -83,6 +83,7 @@ fn key_of(secret: &core::Secret) -> Option<String> {
     Some(String::from_utf8_lossy(&key.0).into_owned())
 }
 
+/// Publishes the Secret's key in `objects` whenever the Secret changes. Writes a key to the Secret if it is empty.
 async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     let mut secrets = pin!(watcher(api.clone(), api::watch_config(Some(SECRET))).default_backoff().applied_objects());
     let mut failure = LastFailure::default();
@@ -101,9 +102,11 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     }
 }
 
-/// Writes a key into the empty Secret: the `known` one that the agent uses, or a new one.
+/// Writes a key into the empty Secret. `known` is the last valid key that this pod has saved. Without it, a new key is
+/// generated.
 ///
-/// The patch names the Secret's `resourceVersion`, so only one node succeeds. All nodes get that key by their watch.
+/// The patch includes the Secret's `resourceVersion`, so only the first node's patch succeeds. All nodes then receive
+/// that node's key, because they watch the Secret.
 async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Option<String>) -> anyhow::Result<()> {
     let key = match known {
         Some(key) => key,

@@ -41,6 +41,7 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
         let pause = if is_done && Instant::now() > settled { LONG_PAUSE } else { SHORT_PAUSE };
         match timeout(pause, objects.changed()).await {
             Ok(Ok(())) => settled = Instant::now() + SETTLING_TIME,
+            // The channel is closed, because the watches of the API have ended.
             Ok(Err(_)) => return,
             Err(_) => {}
         }
@@ -56,6 +57,7 @@ async fn forget(nodes: &Nodes) -> anyhow::Result<bool> {
     let status: Status = serde_json::from_value(ask(&Request::Status {}).await?)?;
     let mut is_done = true;
     for host in status.hosts.iter().filter(|host| is_stale(nodes, host)) {
+        // `alive` means that a heartbeat from the host's agent has arrived recently.
         if !host.alive && ask(&Request::Remove { host: host.name.clone() }).await?.get("error").is_none() {
             log::info(format!("forgot {} at {}: its node is deleted", host.name, host.address.ip()));
         } else {
