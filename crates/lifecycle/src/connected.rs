@@ -14,6 +14,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
 
     let mut existing = HashSet::new();
     let mut in_sandboxes = Vec::new();
+    // The closure always returns `false`, so that the search visits every link.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // Record which namespaces still exist, because a veth on the host does not prove it: while the kernel deletes a
         // namespace, it lists no links in the namespace, but still lists their veth peers on the host.
@@ -33,6 +34,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
             .with_details("cnm cannot tell whether the container in that namespace is connected; try again"));
     }
 
+    // Keep only the host-side veths whose peer is in an existing namespace.
     links.retain(|link| link.parent_netns.is_some_and(|netns| existing.contains(&netns)));
     links.append(&mut in_sandboxes);
     let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));

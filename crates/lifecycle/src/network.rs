@@ -25,6 +25,7 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     if has_endpoint(kernel, name, &network.endpoint_links)? {
         return Ok(());
     }
+    // Count again under the lock, because an ADD may have created an endpoint meanwhile.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     if has_endpoint(lock.kernel(), name, &network.endpoint_links)? {
         return Ok(());
@@ -144,6 +145,7 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
 /// has created it for the network and it has no other ports.
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
+    // Ignore the veths that a DEL is already removing: they must not keep the bridge alive.
     ports.retain(|port| port.group != leaving_group(name));
     let (shared, other_ports): (Vec<&Link>, Vec<&Link>) =
         ports.iter().partition(|port| port.group == shared_group(name));

@@ -20,6 +20,7 @@ impl Scope {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),
+            // CHECK compares the link and its addresses separately, with prevResult.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
     }
@@ -45,8 +46,9 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // Treat these resources as the host's, so that a host-only repair restores their firewall tables in the
-        // sandbox. A container does not delete these tables on purpose, only as a side effect of `nft flush ruleset`.
+        // Container DNS and the routing mesh have nftables tables in the sandbox, but count as host resources, so that
+        // a host-only repair restores the tables. A container does not delete them on purpose, only as a side effect of
+        // `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -47,7 +47,8 @@ impl<'kernel> Session<'kernel> {
         self.state.links.iter().any(|cached| cached.created && cached.link.name == name)
     }
 
-    /// Sets the MTU of links that this call has created, if it is not known yet.
+    /// Stores `mtu` in the cache entries whose MTU is still unknown (0). These entries are new veths that have the
+    /// kernel's default MTU.
     pub(crate) fn set_unknown_mtu(&mut self, mtu: u32) {
         for cached in self.state.links.iter_mut().filter(|cached| cached.link.mtu == 0) {
             cached.link.mtu = mtu;

@@ -1,4 +1,5 @@
-//! Firewall rules whose endpoints do not exist, for example after they were loaded from a saved file.
+//! Finds and deletes *stale* firewall rules: rules whose owner does not exist, for example after a saved ruleset was
+//! restored. A rule's *owner* is the network, endpoint, container or subnet for which the rule was created.
 //!
 //! cnm recognises its endpoints by the marks (group and alias) on their links. An endpoint of another project's driver
 //! has no mark, so it is assumed to exist as long as the host has a link that could belong to it.
@@ -14,10 +15,11 @@ use model::{
 
 use crate::errors::Failures;
 
-/// When rules that are not [traceable](RuleOwner::is_traceable) count as stale.
+/// Selects the networks in which rules that are not [traceable](RuleOwner::is_traceable) can count as stale. Such rules
+/// may belong to a reference plugin, or do not record the interface that leads to their owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untraceable {
-    /// Only if the rules lead to a bridge of the host, and cnm has created links for their network.
+    /// Only in networks for which cnm has created links, and only if the rules lead to a bridge of the host.
     OfOwnNetworks,
     /// In any network. Used when existing rules conflict with an ADD.
     All,
@@ -84,6 +86,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
         let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
+        // Without an interface or address, there is no place to look for the owner, so its rules stay. A network needs
+        // neither, because its links have marks.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -94,14 +98,16 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // Search the sandboxes, too: a macvlan or ipvlan has no link on the host. Skip veth, ifb and VXLAN devices, whose
-    // marks belong to another host that shares the kernel.
+    // Search the sandboxes, too: a macvlan or ipvlan has no link on the host. Skip veth, ifb and VXLAN devices. cnm
+    // marks them only on a host, so in another namespace they belong to a nested host, such as a cluster node in a
+    // container.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);
         }
         false
     })?;
+    // A namespace could not be listed, and any of the owners might be in it.
     if searched == SearchResult::Unknown {
         return Ok(Vec::new());
     }
@@ -112,11 +118,15 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
 /// The endpoints and networks that exist according to the groups and aliases of links.
 #[derive(Default)]
 struct Marks {
+    /// The tags in the links' aliases. A tag is a pair of hashes that identifies a network and an endpoint.
     tags: HashSet<OwnerTag>,
     /// The hashes of the networks in the tags.
     networks: HashSet<String>,
-    /// The group of each endpoint, and its container if the alias has the name.
+    /// Each endpoint's link group and container id. The id is `None` if the alias was truncated; the endpoint may then
+    /// belong to any container.
     containers: HashSet<(u32, Option<String>)>,
+    /// The groups of all links. cnm derives three groups from a network's name: for its endpoints, for endpoints that
+    /// DEL is removing (`leaving_group`), and for shared links such as the bridge.
     groups: HashSet<u32>,
     /// The groups of VXLAN devices. An overlay with `ingress` or `podNetwork` keeps its rules without an endpoint.
     overlays: HashSet<u32>,
@@ -166,7 +176,8 @@ fn find_device<'a>(
     rule_owner: &RuleOwner,
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
-        // Only cnm's drivers create shared rules, and they mark their links. So the marks alone decide.
+        // A network needs no device: only cnm's drivers create its shared rules, and they mark their links. A subnet
+        // needs no device if newer rules have replaced its rules.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
         (_, None, Some(address)) => {
@@ -186,14 +197,18 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         }
         _ => None,
     };
+    // Only a bridge has ports that show who is attached. Any other device may still lead to the container.
     let Some(bridge) = bridge else { return true };
     let ports = || links.iter().filter(|port| port.master == bridge);
     let find_port = |is_wanted: &dyn Fn(IpAddr) -> bool| {
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
+    // `holder` is the alias of the port that now has the rule's address. It may belong to a newer container.
     let holder = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, holder) {
+        // A subnet is in use if a port has an address in it, or if a port's addresses are unknown. An alias has `[?]`
+        // if the addresses did not fit.
         (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {
@@ -215,14 +230,15 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
 
 /// Whether a port of a bridge may lead to a container of another project's driver.
 fn may_be_foreign_endpoint(port: &Link) -> bool {
-    // ADD sets the alias before it creates a rule.
+    // A port with cnm's link group but no alias belongs to an unfinished ADD. It owns no rules, because ADD sets the
+    // alias first.
     let is_cnm_endpoint =
         OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
     !is_cnm_endpoint && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
 }
 
-/// Returns the index of the link by which the host reaches an address without a default route, or would if the link
-/// were up.
+/// Returns the index of the link that leads to `address`, ignoring default routes. A link that is down has no routes,
+/// so the fallback is the link whose subnet contains the address.
 fn find_link_to(kernel: &mut dyn Kernel, address: IpAddr) -> Result<Option<u32>, Error> {
     if let Some(route) = kernel.route_to(Netns::Host, address)? {
         let defaults = if route.gateway.is_some() { kernel.default_routes(Netns::Host)? } else { Vec::new() };

@@ -41,8 +41,8 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     Ok(if used { Vec::new() } else { created })
 }
 
-/// Deletes and returns the links that [`unused_links`] lists. The network's routing rules and routes of last resort are
-/// deleted with the links.
+/// Deletes and returns the links that [`unused_links`] lists. Also deletes the network's shared firewall rules, policy
+/// routing rules and `unreachable` routes.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
     // Take the host lock, so that a network does not look unused during an ADD. An overlay's or macvlan's ADD holds the
     // lock until its endpoint's link exists.

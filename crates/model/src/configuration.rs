@@ -1,4 +1,7 @@
 //! Configuration keys that several plugins have.
+//!
+//! Error codes are CNI's: 4 is an invalid environment variable, 6 is undecodable content, and 7 is an invalid
+//! configuration.
 
 use std::ops::RangeInclusive;
 
@@ -143,7 +146,7 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     route.gateway.is_some() && configured.any(|entry| entry.dst.prefix_len() == 0 && entry.gw == route.gateway)
 }
 
-/// Returns the MAC address that the request asks for. If several `sources` name one, the last in the list is taken.
+/// Returns the requested MAC address of the container. If several `sources` specify an address, the last source wins.
 ///
 /// # Errors
 /// Code 4 for unknown `CNI_ARGS`, code 6 if the address is not a string, code 7 if no interface can have it.

@@ -29,8 +29,9 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. That server forwards to
-    /// `servers` or to 169.254.53.53.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. That server forwards queries
+    /// to cnm's DNS server: either to the gateway addresses in `servers`, or to 169.254.53.53, which cnm redirects to
+    /// its server inside the container.
     pub gateway_only: bool,
 }
 

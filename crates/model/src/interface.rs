@@ -136,8 +136,8 @@ fn next_hop(route: &cni::Route, ips: &[Ip]) -> Option<IpAddr> {
     route.gw.or_else(|| gateways.find(|gateway| gateway.is_ipv6() == route.dst.addr().is_ipv6()))
 }
 
-/// Returns whether a route from an IPAM result leads out of the network: it has a gateway, or is a default route.
-/// Internal networks drop such routes.
+/// Returns whether a route from an IPAM result leads out of the network: it is a default route, or its next hop is a
+/// gateway in `ips`. Internal networks omit such routes.
 #[must_use]
 pub fn leaves_network(route: &cni::Route, ips: &[Ip]) -> bool {
     next_hop(route, ips).is_some_and(|hop| ips.iter().any(|ip| ip.gateway == Some(hop))) || route.dst.prefix_len() == 0

@@ -205,8 +205,8 @@ impl Owner {
             |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
         let mut text = alias(&list.join(","));
         if text.len() > MAX_ALIAS {
-            // The alias is too long, so drop the addresses: DEL works without them, but `cnm prune` needs the container
-            // id.
+            // The alias is too long, so write `[?]` instead of the addresses: DEL works without the addresses, but
+            // `cnm prune` needs the container id.
             text = alias("?");
         }
         if let Some(name) = name {
@@ -323,7 +323,8 @@ impl OwnerTag {
         cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment of a firewall rule that the endpoints of `network` share, with a hash of the text `of`.
+    /// Returns the comment of a firewall rule that the endpoints of `network` share, with a hash of the string `of`.
+    /// Overlays use the hash to record their allowed VXLAN senders or their control plane.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)

@@ -44,8 +44,9 @@ impl RateLimit {
     /// If the user has set no burst, the burst is one second of traffic. The reference plugin takes half a gigabyte,
     /// and queues as much, so a packet can wait for minutes.
     ///
-    /// If the burst takes more than 32 bits of ticks, the reference plugin's number overflows and may be almost 0. cnm
-    /// uses the largest possible value in that case.
+    /// The kernel takes the burst as a duration in ticks. If this duration overflows 32 bits, the reference plugin's
+    /// value wraps around and may be almost 0. If the wrapped value is too small for a 64 KiB packet, cnm uses the
+    /// largest possible value instead.
     #[must_use]
     pub fn bucket(self) -> TokenBucket {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);

@@ -70,6 +70,7 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
     for name in [spec.name.clone(), owner.temporary_link()] {
         links.extend(kernel.link(Netns::Sandbox, &LinkName::Name(name))?);
     }
+    // Accept a link without cnm's alias, too: it comes from a reference plugin, or from an ADD that was killed.
     links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_none_or(|other| other == tag));
     if links.is_empty() {
         links = kernel.links(Netns::Sandbox, 0)?;
@@ -173,6 +174,7 @@ pub(crate) fn check(
     let parent = parent.map_or(0, |parent| parent.parent_for(&spec.kind));
     // Do not expect the described MAC address: in mode passthru, a macvlan has its parent's address instead.
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
+    // The parent should be on the host, but the kernel reports a parent in the link's own namespace.
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
         return Err(drift(object, "does not have a parent on the host"));
     }

@@ -42,7 +42,9 @@ pub(crate) fn create(
         return moved::take(kernel, owner, from).map(|()| None);
     }
 
-    // GC must not find a link in a sandbox before its alias says which endpoint it belongs to.
+    // The host lock keeps a concurrent DEL or GC out in two cases. With `UntilLastEndpoint`, they would delete the
+    // network's links while the endpoint's link does not exist yet. With `InSandboxes`, they would delete the new link
+    // as stale while it has no alias yet.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -61,6 +63,7 @@ pub(crate) fn create(
     }
 }
 
+/// Does the work of `create`, which has taken the host lock if the network needs it.
 fn create_link(
     session: &mut Session<'_>,
     network: &Network,
@@ -78,6 +81,8 @@ fn create_link(
             // Set a random MAC address explicitly: udev would replace an address that the kernel chose.
             spec.mac = Some(session.kernel.random_mac());
         }
+        // The link and its parent are in different namespaces. Kernels before 6.15 then refuse a name, such as `eth0`,
+        // that also exists in the parent's namespace.
         if spec.requested_in() != spec.netns {
             spec.temporary_name = Some(owner.temporary_link());
         }
@@ -93,6 +98,7 @@ fn create_link(
             }
             Err(error) if error.errno == EEXIST => return Err(name_taken(session, owner, &spec, error)),
             Err(error) if error.errno == EXFULL => return Err(bridge_is_full(&spec)),
+            // A concurrent call has deleted the bridge. Clear the link cache, so that the next try creates it again.
             Err(error) if error.errno == ENODEV && tries > 0 => session.forget(),
             Err(error) => return Err(link_errors::refused_by_parent(session, &spec, error)),
         }

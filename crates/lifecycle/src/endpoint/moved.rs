@@ -55,6 +55,7 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
             }
         },
         None => {
+            // The link may have returned from a deleted sandbox under another name, so search the aliases.
             let links = kernel.links(Netns::Host, 0)?;
             let mut left = links.iter().filter_map(|link| Some((link, HostSettings::read(&link.alias)?)));
             let (link, settings) = left.find(|(_, settings)| settings.name == device).ok_or_else(missing)?;
@@ -75,6 +76,7 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures
     }
 }
 
+/// Does the work of `give_back`. The caller holds the host lock exclusively.
 fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let tag = owner.tag();
     if kernel.has_sandbox() {
@@ -86,6 +88,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
             };
             refuse_taken(kernel, &name)?;
             kernel.move_link(Netns::Sandbox, link.index, &name)?;
+            // Clear the alias in which the reference plugin has saved the link's name.
             if name == link.alias {
                 let index = kernel.link(Netns::Host, &LinkName::Name(name))?.map_or(0, |link| link.index);
                 apply_all(kernel, Netns::Host, &[Change::Alias(LinkName::Index(index), String::new())], &[ENODEV])?;

@@ -1,4 +1,7 @@
 //! Endpoints whose link is on the host and has its other end in the sandbox: veth pairs.
+//!
+//! `owner` identifies an endpoint by network name, container id and interface name. cnm hashes these values into the
+//! host-side veth's name, and into a *tag* in the veth's alias. The reference plugins choose a random name instead.
 
 use std::collections::HashSet;
 
@@ -43,6 +46,7 @@ pub(crate) fn delete(
         failures.add_unless(&[ENODEV], answers);
     }
     failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known));
+    // `stays` is set for networks that the host needs even without endpoints, such as an overlay with `ingress`.
     if !network.stays {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
@@ -76,6 +80,8 @@ pub(crate) fn find(
     }
     let Some(inner) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else { return Ok(None) };
     let Some(outer) = host_end(kernel, &inner)? else { return Ok(None) };
+    // Make sure that the pair belongs to this network. Either prevResult lists its host end, or that end has a
+    // reference plugin's name and the expected master.
     let is_recorded = previous
         .is_some_and(|result| result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == outer.name));
     let is_attached = match &spec.master {
@@ -196,9 +202,11 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // If the link has this attachment's alias, rewrite the alias only if its list of other programs' links has changed.
-    // Otherwise set the alias only on a link with cnm's name. A link with another name comes from the reference
-    // plugins, and gets its alias from `cnm upgrade`.
+    // An endpoint's alias also lists the network's links that cnm has not created, such as an administrator's bridge.
+    // Rewrite this attachment's alias only if that list has changed.
+    //
+    // Set a missing alias only on a link with cnm's name. A link with another name comes from the reference plugins,
+    // and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {

@@ -39,7 +39,8 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
-        // Checked before the address exists, because it could cut the host off.
+        // This call has created the link, so the address is certainly new. Check for conflicts before adding it,
+        // because a conflicting subnet route could cut the host off.
         refuse_conflict(session.kernel, name, address.net)?;
     }
     let change = Change::AddAddress(LinkName::Index(index), address);
@@ -81,6 +82,7 @@ fn resolve_conflicts(
         // Add the address again: with a subnet's primary address, the kernel also deletes the secondary addresses.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
+    // A link that this call has created is finished: `ensure` has checked its address, and its MAC address is fixed.
     if session.has_created(name) {
         return Ok(());
     }
@@ -156,8 +158,8 @@ fn is_link_local(net: IpNet) -> bool {
 /// Fails if `address` cannot be added to the link `name`: another link has the address, or its subnet would cut the
 /// host off from another network. The link need not exist yet.
 ///
-/// The new subnet route competes with every route whose prefix is not longer. So the host is cut off if the new subnet
-/// contains its address or default gateway on another link, unless that link's subnet has a longer prefix.
+/// The kernel prefers the route with the longest prefix. So the new subnet may divert the host's traffic if it contains
+/// another link's address or default gateway. That is harmless only if the other link's subnet has a longer prefix.
 pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNet) -> Result<(), Error> {
     if is_link_local(address) {
         return Ok(());
@@ -173,7 +175,8 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
         && route.local
         && route.link != link.index
         && let holder = kernel.link(Netns::Host, &LinkName::Index(route.link))?
-        // A bridge that another engine has left has no routes while it is down.
+        // Tolerate the address on a bridge that is down, such as another container engine's stale bridge. Such a bridge
+        // has no subnet route that could compete.
         && holder.as_ref().is_none_or(|holder| holder.up || !matches!(holder.kind, LinkKind::Bridge { .. }))
     {
         let holder = holder.map_or_else(|| format!("link {}", route.link), |holder| holder.name);

@@ -1,4 +1,8 @@
 //! Installs, checks and repairs the firewall rules of an attachment.
+//!
+//! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
+//! their endpoint or network does not exist any more. `Untraceable` says when to delete stale rules that may belong to
+//! a reference plugin: in all networks, or only in networks for which cnm has created links.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -37,8 +41,9 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     if intents.is_empty() {
         return Ok(());
     }
-    // The first attempt must fail on a host port that is taken, instead of queueing for it: the port's rules may be
-    // stale, and then no DEL would ever free it.
+    // With `may_wait`, a host port that is in use is accepted, and the container gets the port after the current
+    // holder's DEL. But if the holder's rules are stale, that DEL never comes. So try without `may_wait` first: a
+    // conflict then triggers the deletion of stale rules.
     let mut without_waiting = intents.to_vec();
     for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {

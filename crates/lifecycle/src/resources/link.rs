@@ -98,6 +98,7 @@ fn check_usable(
             .with_details("give each network devices of its own, or remove the other network first"));
     }
 
+    // Leave the settings that `ensure` corrects on an existing link out of the comparison.
     let created = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
     compare_link(link, &created, index_of_attached(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
@@ -193,7 +194,8 @@ pub(super) fn create(session: &mut Session<'_>, network: &str, spec: &LinkSpec) 
     Ok(link)
 }
 
-/// Restores the bridge and the MTU of a shared link that exists, if cnm has created it. [`ensure`] does the rest.
+/// Restores the master and the MTU of an existing shared link, if cnm has created the link. [`ensure`] restores the
+/// other settings.
 pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let Some(link) = find(session, spec)?.filter(is_created_by_cnm) else { return Ok(()) };
 
@@ -212,8 +214,11 @@ pub(super) fn is_created_by_cnm(link: &Link) -> bool {
     Owner::is_network_alias(&link.alias) || (link.alias.is_empty() && is_shared_group(link.group))
 }
 
-/// Returns the names of the network's links that another program has created. For a missing link, the list in an
-/// endpoint's `alias` decides.
+/// Returns the names of the network's *foreign* links, which another program has created, such as an administrator's
+/// bridge.
+///
+/// A deleted link cannot show who created it, so ADD records the foreign links in the alias of each endpoint's veth. A
+/// missing link counts as foreign if `alias` lists it.
 pub(crate) fn foreign_links(
     session: &mut Session<'_>,
     resources: &[SharedResource],

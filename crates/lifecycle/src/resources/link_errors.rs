@@ -1,4 +1,7 @@
 //! Errors with advice, for links that cannot be created and for existing links that cannot be used.
+//!
+//! A *shared* link serves all endpoints of a network, like its bridge. In the messages, "master" is the configuration
+//! key for the parent interface of a macvlan or ipvlan.
 
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
@@ -121,7 +124,7 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
     let link = session.link(parent.netns, &parent.name).ok()??;
     if link.master != 0 {
         let master = session.kernel.link(parent.netns, &LinkName::Index(link.master)).ok()??;
-        // A port of a VRF can be a parent.
+        // A port of one of these masters cannot be a parent. A VRF's port can, so `vrf` is not listed.
         if ["bridge", "bond", "team", "openvswitch"].contains(&master.kind.name()) {
             return Some(other_use(kind, &parent.name));
         }
@@ -204,7 +207,8 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
     }
 }
 
-/// Returns the other network for which a shared link was created, if any.
+/// If cnm has created `link` for a network other than `network`, returns a phrase that describes the other network in
+/// an error message.
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());

@@ -35,6 +35,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
         None => None,
     };
     let changes = plan_changes(shaping, port.index, ifb.as_ref());
+    // If a qdisc already exists, delete the qdiscs of the earlier ADD and try once more.
     if let Some(conflict) = send(kernel, &changes)? {
         for index in [Some(port.index), ifb.as_ref().map(|ifb| ifb.index)].into_iter().flatten() {
             delete_earlier_qdiscs(kernel, index, &port.name, &conflict)?;
@@ -74,7 +75,8 @@ fn send(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelErro
     Ok(conflict)
 }
 
-/// Returns the changes that set the limits, in order.
+/// Returns the changes that set the limits, in order. `port` is the index of the host-side veth. `egress` and `ingress`
+/// are directions as the container sees them.
 fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> {
     let at = |link: u32| move |traffic: QdiscChange| Change::Qdisc(LinkName::Index(link), traffic);
     let mut changes = Vec::new();
@@ -92,7 +94,9 @@ fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> 
     changes
 }
 
-/// Returns the changes that create the queueing discipline which limits what a link sends.
+/// Returns the changes that create the qdisc which limits a link's outgoing traffic. The qdisc is a tbf if all traffic
+/// is limited. Otherwise it is an htb with a limited and an unlimited class, and filters select the class by the
+/// packet's source or destination (`address`).
 fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAddress) -> Vec<QdiscChange> {
     let bucket = limit.bucket();
     let Some((default, subnets, class)) = limited.classes() else { return vec![QdiscChange::CreateTbf(bucket)] };

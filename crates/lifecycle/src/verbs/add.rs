@@ -61,6 +61,7 @@ impl<D: Driver> PendingAdd<'_, D> {
             None => AddResult::default(),
         };
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
+        // `join` describes what the addresses add: the gateway, routes, firewall rules, and the result to print.
         let mut join = driver.join(owner, sandbox, lease)?;
         // Most drivers ignore the DNS settings of IPAM plugins, like the reference plugins. A DHCP server's DNS
         // settings are used, unless the request overrides them.
@@ -78,6 +79,8 @@ impl<D: Driver> PendingAdd<'_, D> {
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
         }
+        // The driver may derive a new MAC address from the IP address. Then describe the endpoint again, because the
+        // rule for `macspoofchk` contains the MAC address.
         let link_resources = match join.mac {
             Some(mac) => {
                 session.set_mac(&owner.ifname, mac)?;

@@ -82,6 +82,8 @@ pub fn clean_up(cleanups: &[Cleanup], kernel: &mut dyn Kernel, owner: &Owner) ->
     delete(cleanups, kernel, owner, &[], &[])
 }
 
+/// Removes each kind of object in `cleanups`. `intents` (the requested firewall rules) and the container's `addresses`
+/// help to find the objects, and are empty if unknown.
 fn delete(
     cleanups: &[Cleanup],
     kernel: &mut dyn Kernel,

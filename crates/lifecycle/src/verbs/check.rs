@@ -39,6 +39,7 @@ impl<D: Driver> Verbs<'_, D> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
+        // The reduced CHECK only requires that the link exists and has its addresses.
         if scope == Scope::Essentials {
             match &endpoint.link {
                 Some(link) if link.netns == Netns::Host => drop(on_host::find_recorded(session, link, previous)?),
@@ -59,6 +60,7 @@ impl<D: Driver> Verbs<'_, D> {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let port = on_host::check(session, owner, link, previous, interface, scope)?;
+                // Only cnm requests this scope. A runtime's CHECK must not fail because of an outdated alias.
                 if scope == Scope::Host {
                     check_foreign_links(session, &port, &network)?;
                 }
@@ -74,6 +76,7 @@ impl<D: Driver> Verbs<'_, D> {
             check_addresses(session, owner, previous)?;
         }
 
+        // Pass prevResult as the IPAM result, so that the driver describes the gateway, routes and rules as in ADD.
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
         scope.limit(&mut join.endpoint);

@@ -25,6 +25,7 @@ impl<D: Driver> Verbs<'_, D> {
     ) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
+        // The MAC address is a placeholder: it is not needed to find the link.
         let endpoint = driver.endpoint(owner, Mac([0; 6]));
 
         let (ipam_before, ipam_after) = before_and_after_link(ipam);
@@ -42,7 +43,8 @@ impl<D: Driver> Verbs<'_, D> {
 
                 let network = driver.network();
                 on_host::delete(kernel, owner, &network, link.as_ref(), intents.as_deref(), &mut failures);
-                // Delete the entries after the port: while the port exists, `overlay-agent` would create them again.
+                // Delete the bridge's neighbour entries after the veth: while the veth exists, `overlay-agent` would
+                // create the entries again.
                 if let Some(bridge) = &network.bridge_entries {
                     failures.add(bridge::entries::delete(kernel, bridge, link.as_ref(), previous));
                 }
@@ -120,6 +122,7 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
 /// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in its link's
 /// alias. Returns `None` if the alias belongs to another attachment or does not list the addresses.
 fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option<Vec<Intent>> {
+    // ADD writes `[?]` if the addresses do not fit into the alias.
     if OwnerTag::read(&link.alias) != Some(owner.tag()) || link.alias.contains("[?]") {
         return None;
     }

@@ -20,9 +20,12 @@ impl<D: Driver> Verbs<'_, D> {
         let owners = owners_of(name, valid);
         let network = driver.network();
 
+        // DHCP is called before the links are deleted, because it sends its release through them. Every other IPAM
+        // plugin is called afterwards.
         let (ipam_before, ipam_after) = before_and_after_link(ipam);
         failures.add(ipam_before.map_or(Ok(()), |ipam| ipam.gc(valid)));
 
+        // Describe a placeholder endpoint, only to learn which kind of link the driver uses.
         match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac([0; 6])).link) {
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));

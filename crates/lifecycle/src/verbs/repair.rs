@@ -38,6 +38,7 @@ impl<D: Driver> Verbs<'_, D> {
         let link =
             Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }.find(kernel)?;
 
+        // An IPAM error ends the repair at once, except that a DHCP error is returned at the end.
         let leased = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
             Some(ipam) => {
@@ -61,6 +62,7 @@ impl<D: Driver> Verbs<'_, D> {
 struct Attached<'a> {
     owner: &'a Owner,
     endpoint: &'a Endpoint,
+    /// The objects that depend on the endpoint's addresses, such as the gateway, routes and masquerading.
     join: &'a Join,
     /// The result of ADD.
     previous: &'a AddResult,
@@ -79,6 +81,7 @@ impl Attached<'_> {
         // With the lock, the DEL of another endpoint cannot delete links that were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
+        // Stop if a link that another program has created, such as an administrator's bridge, is missing or down.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;

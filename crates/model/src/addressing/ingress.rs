@@ -3,8 +3,9 @@
 //! The host to which a client connects may forward the packets to a container on another host. The packets keep the
 //! client's source address, but the replies must return through the forwarding host.
 //!
-//! So each host has its own range of *ingress addresses*, and uses one as a stand-in for each remote container. The
-//! container replies from that address, which shows to which host the reply must return.
+//! So each host has its own range of *ingress addresses*, and takes one address from it as a stand-in for each remote
+//! container. The forwarding host rewrites a packet's destination to this stand-in. The container's reply then has the
+//! stand-in as its source, which identifies the forwarding host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

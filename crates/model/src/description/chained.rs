@@ -53,7 +53,7 @@ pub trait Chained: Sized {
     /// Reads and checks a configuration, and fills in defaults.
     ///
     /// # Errors
-    /// Code 7 or 2, with the path of the invalid key and its value.
+    /// Code 7 (invalid configuration) or 2 (unsupported field), with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
     /// Describes what the plugin adds to the attachment of `owner`. `previous` is prevResult. The plugin may read the

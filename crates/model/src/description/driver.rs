@@ -1,4 +1,7 @@
 //! What a network driver describes: a network, its endpoints, and what their addresses add.
+//!
+//! An *endpoint* is a container's interface in one network, and a *sandbox* is the container's network namespace. The
+//! *host lock* is a file lock that protects shared objects from concurrent plugin calls.
 
 use std::io;
 use std::path::Path;
@@ -101,7 +104,8 @@ pub struct Join {
     pub port: Option<String>,
     /// New MAC address of the link in the sandbox, if it is derived from the IP address ([`Mac::of_ip`]).
     pub mac: Option<Mac>,
-    /// Name of a link in the sandbox. Its addresses are announced to the neighbours when the port forwards frames.
+    /// Name of the sandbox link whose addresses ADD announces (gratuitous ARP, unsolicited neighbour advertisements)
+    /// once the bridge port forwards frames.
     pub announce: Option<String>,
     /// The container's name, for the alias of its link on the host. A control plane advertises the name to the other
     /// hosts.
@@ -175,7 +179,7 @@ pub trait Driver: Sized {
     /// Reads and checks a configuration, and fills in defaults.
     ///
     /// # Errors
-    /// Code 7 or 2, with the path of the invalid key and its value.
+    /// Code 7 (invalid configuration) or 2 (unsupported field), with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
     /// Returns the `type` of the IPAM plugin that gives the addresses; `None` if the network has none.

@@ -15,9 +15,11 @@ pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
 
 /// Returns the name of the interface by which the host reaches the container's addresses; `None` if there is none.
 ///
-/// cnm's drivers list this interface first in `prevResult`, or as `<bridge>.<vlan>`. With other plugins it is the
-/// interface of the host's route to the container. If the host has no such route, because it is not the gateway, it is
-/// the first interface of the host in `prevResult`.
+/// cnm's drivers list this interface first in `prevResult`. The exception is a bridge network in a VLAN, whose gateway
+/// interface `<bridge>.<vlan>` comes later in the list.
+///
+/// For other drivers, the host's route to the container selects the interface. A host that is not the gateway has no
+/// direct route; the result is then the first host interface in `prevResult`.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
     let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {

@@ -1,5 +1,8 @@
 //! Firewall intents, which say what should happen to packets, and the trait [`Firewall`], which turns them into rules.
 //! `netfilter::HostFirewall` implements the trait.
+//!
+//! An `owner` is the attachment for which a plugin was called. The *host lock* is a file lock that protects a network's
+//! shared objects from concurrent plugin calls.
 
 use std::net::IpAddr;
 
@@ -72,9 +75,9 @@ pub enum Intent {
         /// accepted at the endpoint's own address.
         trusted: Vec<String>,
     },
-    /// Accepts routing-mesh traffic: packets that this host has redirected to the ingress address
-    /// ([`ingress_addresses`](crate::ingress_addresses)) of a container on another host, and the replies. Shared,
-    /// always nftables.
+    /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies. These
+    /// packets are sent to stand-in addresses ([`ingress_addresses`](crate::ingress_addresses)). Shared, always
+    /// nftables.
     Ingress {
         /// Name of the bridge.
         device: String,
@@ -238,7 +241,7 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// Returns the shared rules because of which [`Firewall::install`] would refuse `intents`. Changes nothing.
+    /// Returns the existing shared rules that would make [`Firewall::install`] refuse `intents`. Changes nothing.
     ///
     /// # Errors
     /// When the rules cannot be read, or the intents need [settings](Firewall::check_settings) that are invalid.
@@ -284,8 +287,9 @@ pub trait Firewall {
     /// Deletes the unshared rules that `plugin` has for `owner`, from every backend. Also deletes rules that the
     /// corresponding reference plugin created for the attachment. Missing rules are not an error.
     ///
-    /// `known` are the intents of `owner`, if the caller knows them. Some rules of the reference plugins can only be
-    /// found by the addresses in them. The caller does not hold the host lock.
+    /// `known` are the intents that ADD has installed for `owner`, if the caller can reconstruct them. Some rules of
+    /// the reference plugins can only be found by the addresses in these intents. The caller does not hold the host
+    /// lock.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.

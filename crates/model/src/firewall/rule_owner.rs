@@ -17,9 +17,11 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The owner's address, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether cnm has certainly created the rules, and the host had an interface that led to the owner. If not, more
-    /// evidence is needed before the rules count as stale: most of cnm's iptables rules look like the reference
-    /// plugins' rules.
+    /// Whether the host's links are enough to decide that the rules are stale. This requires that the rules are
+    /// certainly cnm's, and that the host had an interface that led to the owner.
+    ///
+    /// Most of cnm's iptables rules are not traceable, because they look like the reference plugins' rules. Such rules
+    /// are deleted as stale only if cnm has created links for their network, or after an ADD has met a conflict.
     pub is_traceable: bool,
 }
 
@@ -30,7 +32,7 @@ pub enum RuleOwnerId {
     Network(String),
     /// A single endpoint owns the rules.
     Endpoint {
-        /// The tag in the comments of the endpoint's rules.
+        /// The hashes that identify the endpoint in the comments of its rules.
         tag: OwnerTag,
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
@@ -67,7 +69,8 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // The name of the network was too long for the comment.
+            // The tag marks a network's shared rule, but its hash does not match the name in the comment. So the name
+            // was truncated, and the network cannot be identified.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }
@@ -76,7 +79,8 @@ impl RuleOwner {
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns a container that has a chain in the table `nat` of iptables. The owner is not traceable.
+    /// Returns the rule owner for a container's chain in the iptables table `nat`. `is_traceable` is false, because a
+    /// reference plugin may have created the chain.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

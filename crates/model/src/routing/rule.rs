@@ -1,5 +1,8 @@
 //! Policy routing rules (`ip rule`). They keep an internal network isolated even if another program deletes its
 //! firewall rules.
+//!
+//! An *internal* network has no connection to other networks. A second set of rules isolates the *tunnel*: the
+//! WireGuard device that carries encrypted overlays between the hosts.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

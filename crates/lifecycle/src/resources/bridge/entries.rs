@@ -82,8 +82,8 @@ pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), 
     delete_neighbours(kernel, bridge, stale)
 }
 
-/// Returns the addresses in the alias of an endpoint's link. `None` if the alias is not cnm's, or if the addresses did
-/// not fit into it.
+/// Returns the addresses in the alias of an endpoint's link. `None` if the alias is not cnm's, or if it has the
+/// placeholder `[?]` because the addresses did not fit.
 fn addresses_of(alias: &str) -> Option<Vec<IpAddr>> {
     let is_complete = OwnerTag::read(alias).is_some() && !alias.contains("[?]");
     is_complete.then(|| OwnerTag::addresses(alias).iter().map(ipnet::IpNet::addr).collect())

@@ -8,6 +8,8 @@ use model::{Change, LinkName, Netns, PortVlan, VlanRange};
 use crate::errors::drift;
 use crate::session::Session;
 
+/// Queues the changes that add `vlans` to a bridge port. Unless `keep_default` is set, first deletes all of the port's
+/// VLANs, because the kernel puts every new port into the bridge's default VLAN.
 pub(crate) fn set(session: &mut Session<'_>, link: &str, vlans: &[VlanRange], keep_default: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if !keep_default {

@@ -68,7 +68,9 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
 /// Returns the uplinks with `accept_ra` 1, which ignore router advertisements while forwarding is enabled.
 ///
 /// Normally only links with a default route count. Other links may lead to containers, whose router advertisements the
-/// host must not accept. At boot, the host may have no default route yet: then every link without a master counts if
+/// host must not accept.
+///
+/// A host without an IPv4 default route may still be booting. Then every link without a master also counts, if
 /// `may_be_uplink` selects it.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;

@@ -92,10 +92,12 @@ fn is_default(route: &Route) -> bool {
 
 /// Returns the metric of a new default route.
 ///
-/// A route that [may replace the gateway](may_replace_gateway) keeps its configured metric. Any other route must not
-/// reroute open connections. It gets the first free metric starting at the configured metric, or, if none is
-/// configured, a higher metric than all other default routes. So it takes over only when the preferred routes are
-/// deleted.
+/// A route keeps its configured metric if its link is the sandbox's first, or if it
+/// [may replace the gateway](may_replace_gateway): in a Kubernetes pod, or if `ipam.routes` specifies the gateway.
+///
+/// Any other route must not reroute open connections. If a metric is configured, the route gets the first free metric
+/// from that value on. Otherwise it gets a higher metric than all other default routes, and so takes over only when
+/// they are deleted.
 fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);

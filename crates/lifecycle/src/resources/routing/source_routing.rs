@@ -25,6 +25,7 @@ pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 /// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
 pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
     let rules = session.kernel.source_rules()?;
+    // If the configuration specifies a table, only add the rules: cnm does not change that table's routes.
     if let Some(table) = routing.table {
         for source in &routing.sources {
             add_rule(session, &rules, source, table);

@@ -1,5 +1,8 @@
 //! Routes of type `unreachable` with a very high metric. While a subnet has no better route, the kernel refuses packets
 //! to the subnet instead of sending them through the default route.
+//!
+//! Such routes have no link, so `Kernel::routes` lists them under link index 0. The metric is a hash that identifies
+//! the route's network or attachment.
 
 use cni::Error;
 use model::errno::ESRCH;

@@ -39,6 +39,8 @@ fn check_root(
     address: PacketAddress,
 ) -> Result<(), Error> {
     let object = format!("the queueing discipline of {name} on the host");
+    // `classes()` is `None` if all traffic is limited. Otherwise it has htb's default class, the configured subnets,
+    // and the class for these subnets.
     let result = match (&qdiscs.root, limited.classes()) {
         (RootQdisc::Default, _) => Err("is missing: nothing is limited".into()),
         (RootQdisc::Other(kind), _) => Err(format!("is {kind}, which another program has created")),

@@ -37,6 +37,8 @@ enum Creator {
     Other,
 }
 
+/// Determines who created `link`. cnm always sets a link group, whereas the reference plugin sets neither a group nor
+/// an alias.
 fn creator(link: &Link, owner: &Owner) -> Creator {
     if link.kind != LinkKind::Ifb {
         Creator::Other
@@ -93,6 +95,8 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
 /// which network they belong to, and stay.
 pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let keep: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
+    // Include the group of links that are being deleted: a killed GC may have left devices in it. The names of all ifb
+    // devices of `bandwidth` begin with `bwp`.
     let groups = [network_group(network), leaving_group(network)];
     let is_garbage = |link: &Link| {
         link.kind == LinkKind::Ifb

@@ -53,11 +53,13 @@ impl<D: Driver> Verbs<'_, D> {
     }
 }
 
-/// What a driver describes for a container that does not exist. It is not generic, so that all drivers share its code.
+/// The objects that ADD would create for an imaginary container. STATUS checks them against the host without creating
+/// them. The struct is not generic over the driver, so that its methods are compiled only once.
 struct SampleAdd<'a> {
     owner: &'a Owner,
     network: &'a Network,
     endpoint: &'a Endpoint,
+    /// Calls `Driver::join`, which describes the gateway, routes and firewall rules for an IPAM result (a lease).
     join: &'a dyn Fn(AddResult) -> Result<Join, Error>,
     request: Option<&'a Request>,
     /// The driver's replacement for the request's `ipam`.
@@ -65,20 +67,23 @@ struct SampleAdd<'a> {
 }
 
 impl SampleAdd<'_> {
-    /// Checks the description against the host, and asks the IPAM plugin.
+    /// Checks the description against the host, and calls the IPAM plugin's STATUS.
     fn check(&self, kernel: &mut dyn Kernel, ipam: Option<&dyn Ipam>, problems: Problems) -> Result<(), Error> {
         report(problems, check_links(kernel, self.network, self.endpoint.link.as_ref(), problems))?;
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
         self.check_bridges(session).map_err(not_available)?;
 
-        // Ask before the ranges are used, so that an invalid range is reported as an invalid configuration.
+        // Call the IPAM plugin before `sample_lease` reads its address ranges, so that the plugin reports an invalid
+        // range as an invalid configuration.
         ipam.map_or(Ok(()), Ipam::status)?;
         let lease = sample_lease(self.request, self.ipam_conf);
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(not_available(error)),
-            // Drivers refuse an empty lease. And a runtime may pass more ranges to ADD.
+            // Otherwise ignore an error, because the real ADD may still succeed. The sample lease is empty if the
+            // addresses cannot be predicted, and drivers refuse an empty lease. A runtime may also pass more address
+            // ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
 
@@ -226,7 +231,8 @@ fn check_links(
     Ok(())
 }
 
-/// Checks whether a link of the host can be the parent of an endpoint's link.
+/// Checks whether the host link `name` can be the parent of the link `endpoint`. `created_as` describes the VLAN
+/// interface that ADD creates if the parent is missing.
 fn check_parent(
     kernel: &mut dyn Kernel,
     name: &str,

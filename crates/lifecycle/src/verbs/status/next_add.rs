@@ -1,7 +1,8 @@
-//! The refusals of ADD that only `cnm status` reports.
+//! Predicts whether the next ADD would fail, with checks that only `cnm status` runs.
 //!
-//! Runtimes do not get them: running containers still work, some refusals depend on the container's addresses, and
-//! others end with a DEL, which Nomad skips after a failed STATUS.
+//! A runtime's STATUS skips these checks for three reasons. Running containers still work. Some failures depend on the
+//! addresses that the next container gets. Other failures, such as a full bridge, are resolved by a DEL, but Nomad
+//! skips DEL after a failed STATUS.
 
 use cni::Error;
 use ipnet::IpNet;
@@ -16,7 +17,8 @@ use crate::session::Session;
 /// The most ports that a Linux bridge can have: `BR_MAX_PORTS`, without the reserved port 0.
 const MAX_BRIDGE_PORTS: usize = 1023;
 
-/// Fails if the state of the host would make the next ADD fail.
+/// Fails if the state of the host would make the next ADD fail. `sample` describes the network and the endpoint of an
+/// imaginary container, and `join` the objects that its addresses would add.
 pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
     let SampleAdd { owner, network, endpoint, .. } = *sample;
     for resource in network.resources.iter().chain(&join.network) {
@@ -33,9 +35,10 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
                     refuse_other_address(session, link, address.net, &join.network)?;
                 }
             }
-            // `check_links` has checked these for every caller.
+            // Every STATUS has already checked these links, in the parent module's `check_links`.
             SharedResource::Parent { .. } | SharedResource::Unmanaged { .. } => {}
-            // A read-only `/proc/sys` proves nothing: in a pod, STATUS has other mounts than the runtime's ADD.
+            // Do not test whether sysctls are writable. STATUS may run in a pod whose `/proc/sys` is read-only, whereas
+            // the runtime calls ADD on the host.
             SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } => {}
             // ADD accepts or overwrites what exists.
             SharedResource::Port { .. }
@@ -52,7 +55,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
         check_endpoint_link(session, spec, join)?;
     }
     for resource in &join.endpoint {
-        // In the sandbox, ADD enables IPv6.
+        // Check only host links: in the sandbox, ADD enables IPv6 itself.
         if let Resource::Address { netns: Netns::Host, link, address } = resource {
             refuse_disabled_ipv6(session, link, address.net)?;
         }
@@ -99,7 +102,8 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
     let place = match (session.link(Netns::Host, name)?, disabled_by_default) {
         (Some(link), _) if link.ipv6_off => name,
         (None, Some(disabled)) if disabled != "0" => "a new interface",
-        // The IPv4 sysctl shows that `/proc/sys` is not hidden.
+        // The IPv6 sysctl is missing. If an IPv4 sysctl exists, the cause is not a hidden `/proc/sys`, but a kernel
+        // without IPv6.
         (_, None) if session.kernel.sysctl(Netns::Host, "net/ipv4/ip_forward")?.is_some() => {
             return Err(unusable("the running kernel lacks IPv6")
                 .with_details("boot without ipv6.disable=1, or leave the IPv6 subnet out of ipam"));
@@ -120,7 +124,8 @@ fn refuse_other_address(
     let mut existing = session.kernel.addresses(Netns::Host, link.index)?;
     existing.retain(|other| address::are_competing(wanted, *other));
 
-    // ADD ignores other addresses if the link has the lease's gateway, and the lease may come from any range.
+    // ADD looks for conflicting addresses only if the link lacks the container's gateway address. STATUS cannot know
+    // from which range the container's address will come, so it accepts the gateway of any range.
     let has_gateway = resources
         .iter()
         .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));

@@ -1,4 +1,5 @@
-//! A substitute for the lease that ADD would get. CNI has no command that asks for a lease without reserving it.
+//! Builds a sample of the IPAM result (the *lease*) that ADD would get. STATUS needs the sample, because CNI has no
+//! command that returns addresses without reserving them.
 
 use cni::json::{Json, Node};
 use cni::{AddResult, Ip, Request};
