@@ -112,6 +112,9 @@ fn same_netns_error() -> Error {
 }
 
 /// Returns which objects CHECK and REPAIR examine for this request.
+///
+/// `cnm repair --watch` requests only the host's objects. Nomad gets only the essential checks, because it kills a
+/// container whose CHECK fails.
 pub(crate) fn scope(request: &Request) -> Scope {
     if request.is_host_only() {
         Scope::Host
@@ -122,7 +125,8 @@ pub(crate) fn scope(request: &Request) -> Scope {
     }
 }
 
-/// Returns which problems STATUS reports.
+/// Returns which problems STATUS reports. `cnm` requests all problems; runtimes get only the problems that would make
+/// every ADD fail.
 pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }

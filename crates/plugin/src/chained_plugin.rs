@@ -81,6 +81,8 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let owner = call::owner(request);
+        // This plugin's DEL may have run just before the repair. So first record what the repair may restore, for the
+        // driver's DEL to remove.
         repaired::record(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }

@@ -135,6 +135,7 @@ impl<'a> Delegate<'a> {
         built_in: &[&'a (dyn Plugin + Sync)],
     ) -> Result<Self, Error> {
         let (program, metadata) = find_with_metadata(&request.path, kind)?;
+        // `host-local-ipam` is another name for `host-local`.
         let name = kind.strip_suffix("-ipam").unwrap_or(kind);
         let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
         let has_cnm_name = cnm_plugin.is_some();
@@ -142,7 +143,8 @@ impl<'a> Delegate<'a> {
         Ok(Self { program, built_in, has_cnm_name, request })
     }
 
-    /// Returns whether the delegate is one of cnm's plugins.
+    /// Returns whether the delegate is one of cnm's plugins. A reference plugin may have the same name, but does not
+    /// support `--keys`.
     pub(crate) fn is_cnm_plugin(&self) -> bool {
         self.built_in.is_some() || (self.has_cnm_name && ask_for_keys(&self.program).is_some())
     }

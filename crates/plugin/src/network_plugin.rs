@@ -87,8 +87,11 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
 
         let owner = call::owner(request);
         let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
-        // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
+        // The lock keeps a concurrent repair from restoring what this DEL deletes. Continue even if the lock cannot be
+        // taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
+        // Remove the objects that a chained plugin's REPAIR has restored, because that plugin's DEL may have missed
+        // them.
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();
@@ -112,6 +115,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let sandbox = call::open_sandbox(request, D::ISOLATION, D::TYPE)?;
         let (mut linux, driver) = open::<D>(request, sandbox)?;
+        // Skip third-party IPAM plugins: REPAIR is cnm's extension of CNI.
         let ipam = self.ipam(&driver, request)?.filter(Delegate::is_cnm_plugin);
         let path = request.netns.as_deref().unwrap_or_default();
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request).with_scope(call::scope(request));

@@ -24,6 +24,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {
         let _ = writeln!(io::stderr(), "{}\n", plugin.help());
     }
+    // Let this process exit without waiting 10 to 30 ms for the kernel to free deleted links and firewall rules.
     system::grace_period::leave_to_others();
     print(&respond(plugin, &variable, &mut read_input))
 }
@@ -69,6 +70,7 @@ fn print_information(plugin: &dyn Plugin, argument: &OsString) -> ExitCode {
         }
         // `cnm` uses this list to warn of misspelt keys.
         Some("--keys") => print(&Reply::success(plugin.keys().iter().flat_map(|key| [key, "\n"]).collect())),
+        // Without `CNI_COMMAND`, `respond` returns the plugin's version text as stderr. Print that text to stdout.
         Some("--version" | "-V") => print(&Reply::success(respond(plugin, &|_| None, &mut || Ok(Vec::new())).stderr)),
         _ => {
             let text = format!("{}: unknown argument {argument:?}; see --help\n", plugin.name());

@@ -50,7 +50,8 @@ pub struct Bridge {
     pub(crate) force_address: bool,
     /// The firewall backend that masquerades IPv4 packets, and the one for IPv6; `None` if they are not masqueraded.
     pub(crate) masquerade: [Option<Backend>; 2],
-    /// The gateway modes for IPv4 and IPv6; `None` behaves like the reference plugin.
+    /// The gateway modes for IPv4 and IPv6. With `None`, inbound connections are not filtered and `ipMasq` controls
+    /// masquerading, as in the reference plugin.
     pub(crate) gateway_modes: [Option<GatewayMode>; 2],
     /// The source addresses of masqueraded IPv4 and IPv6 packets. `None` means the address of the outgoing interface.
     pub(crate) outbound: [Option<IpAddr>; 2],
@@ -64,7 +65,9 @@ pub struct Bridge {
     pub(crate) promisc: bool,
     pub(crate) isolated_port: bool,
     pub(crate) spoof_check: bool,
+    /// Whether IPv6 duplicate address detection runs (`enabledad`).
     pub(crate) dad: Dad,
+    /// Whether the container's interface stays down (`disableContainerInterface`).
     pub(crate) stay_down: bool,
     pub(crate) mac: Option<Mac>,
     /// The VLAN of untagged frames; 0 if the configuration names none.
@@ -103,7 +106,8 @@ impl Bridge {
         let internal = conf.flag("internal")?;
         let gateway_modes = [gateway_mode(&conf, "gatewayModeIPv4")?, gateway_mode(&conf, "gatewayModeIPv6")?];
         let mac = match wanted_mac(request, MAC_SOURCES) {
-            // Unknown `CNI_ARGS` are an error of DEL, too, as in the reference plugin.
+            // DEL and GC ignore an invalid MAC address. They still fail on unknown `CNI_ARGS` (`InvalidEnvironment`),
+            // like the reference plugin's DEL.
             Err(error) if is_deleting(request.command) && error.code != Code::InvalidEnvironment => None,
             mac => mac?,
         };

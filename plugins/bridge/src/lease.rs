@@ -7,7 +7,7 @@ use model::interface::{assign_interface, first_address, is_default_route, leaves
 
 use crate::Bridge;
 
-/// Index of the link in the sandbox, among the `interfaces` of the result.
+/// Index of the container's interface in the result's `interfaces`. The bridge and the host-side veth come before it.
 const SANDBOX_INTERFACE: usize = 2;
 
 /// Completes the IPAM result: assigns its addresses to the container's interface, and adds the gateways and default
@@ -17,6 +17,7 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
     for ip in &mut lease.ips {
         let family = Family::of(ip.address.addr());
         if network.is_gateway && !network.has_gateway(family) {
+            // This address family has the gateway mode `isolated`, in which the host has no address in the network.
             ip.gateway = None;
         } else if network.is_gateway && ip.gateway.is_none() {
             ip.gateway = first_address(ip.address);

@@ -160,6 +160,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
         }
 
         if self.internal {
+            // Policy routing rules keep the network isolated even if its firewall rules are deleted. The host may route
+            // packets back into the network only if it is the gateway and containers may reach each other (`icc`).
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> =
                 if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
@@ -256,6 +258,8 @@ impl Bridge {
             {
                 Some(Mac::of_ip(address.addr().into()))
             }
+            // An overlay with a control plane does not forward gratuitous ARP, so an IP address must keep its MAC
+            // address.
             (OtherHosts::ControlPlane, ips) if ipam != Some("dhcp") => main_address(ips).map(Mac::of_ip),
             _ => None,
         }
@@ -286,6 +290,7 @@ impl Bridge {
     ///
     /// One end is a port of the bridge in that VLAN. The other end, `device`, gets the address.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
+        // This `Owner` is not a real attachment. It only provides a hashed veth name that is the same for every ADD.
         let port = Owner::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {

@@ -27,6 +27,7 @@ pub struct Portmap {
     pub(crate) backend: Option<Backend>,
     /// Whether the ports are also published in iptables, where nerdctl looks for used ports.
     pub(crate) copies_to_iptables: bool,
+    /// Which packets to the published ports are masqueraded (`snat`, `masqAll`).
     pub(crate) masquerade: Hairpin,
     pub(crate) mark: SetMark,
     /// The keys `conditionsV4` and `conditionsV6`, indexed by address family.
@@ -36,6 +37,7 @@ pub struct Portmap {
     pub(crate) ingress: bool,
     /// Whether ADD accepts a host port that another container already uses ([`model::Publication::may_wait`]).
     pub(crate) may_wait: bool,
+    /// Whether a port that cannot be published causes an error or a warning, or is skipped silently.
     pub(crate) unusable: Unusable,
 }
 
@@ -61,8 +63,9 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // For nerdctl, refuse a host port that is already in use. nerdctl normally refuses such a port itself, but
-            // it searches the iptables rules for used ports, and so can miss ports that cnm publishes with nftables.
+            // Refuse a host port that is already in use in two cases. `cnm connect` and cnm's Docker and podman drivers
+            // request this with `STRICT_PORTS`. nerdctl normally refuses such a port itself, but it searches only the
+            // iptables rules, and so can miss ports that cnm publishes with nftables.
             may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
             unusable: Unusable::of(request)?,
         };
@@ -152,6 +155,7 @@ fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
 
 /// Checks that a container has at most [`MAX_INGRESS_PORTS`] ingress ports.
 fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Error> {
+    // A port with a specific `hostIP` is published only on this host, so it does not count.
     let count = mappings.iter().filter(|mapping| mapping.port.address().is_none()).count();
     if count <= MAX_INGRESS_PORTS || request.command == Command::Check {
         return Ok(());

@@ -86,6 +86,7 @@ If another container has a port already, this one gets it when that container is
                 may_wait: self.may_wait,
             };
             network.extend(route_localnet(&publication));
+            // Before 2.1.6, nerdctl looks for used ports only in iptables, so it needs a copy of the rules there.
             if self.copies_to_iptables {
                 let copy = Publication { backend: Backend::Iptables, ..publication.clone() };
                 endpoint.push(Resource::Firewall(Intent::Publish(publication)));
@@ -145,6 +146,8 @@ fn targets(owner: &Owner, previous: &AddResult) -> Result<Vec<IpNet>, Error> {
     Ok(targets)
 }
 
+/// Returns whether `ip` belongs to the container's interface. `position` is the address's index in `prevResult.ips`,
+/// for the error message.
 fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> Result<bool, Error> {
     let Some(index) = ip.interface else { return Ok(true) };
     match previous.interface_of(ip) {

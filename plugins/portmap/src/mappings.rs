@@ -19,7 +19,8 @@ pub(crate) struct Mapping {
 /// How to handle a port mapping that cannot be published, from strictest to most lenient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unusable {
-    /// ADD fails: the user has asked for this port in this network.
+    /// ADD fails. `cnm connect` and cnm's Docker and podman drivers select this with the key `STRICT_PORTS`, because
+    /// the user has requested the port in this network.
     Refuse,
     /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
     /// container to each of its networks.
@@ -59,6 +60,7 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
         let default_host = if default.is_some() && has_no_address(request, &node) { default } else { None };
         let port = parse_mapping(&node, default_host)?;
         if Unusable::of(request)? == Unusable::Refuse {
+            // The result is not needed: this call only refuses `::1`.
             host_address(&node, "hostIP")?;
         }
 
@@ -138,9 +140,10 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
     }
 }
 
-/// Returns the ports that can be published for a container with these addresses.
+/// Returns the ports that can be published for a container with the addresses `targets`.
 ///
-/// nerdctl sends `0.0.0.0` with each port, so in a network without IPv4 it stands for all addresses of the host.
+/// nerdctl sends the `hostIP` `0.0.0.0` if the user gives none. So for a container without IPv4, that value means all
+/// addresses of the host.
 ///
 /// # Errors
 /// With [`Unusable::Refuse`], if a `hostIP` is an address of a family that the container does not have.

@@ -25,6 +25,7 @@ const START_AGENT: &str = "start it with: systemctl start overlay-agent; `cnm st
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct Check<'a> {
     pub(crate) vxlan: &'a Vxlan,
+    /// How the tunnel address was chosen: by default, from a configured interface, or as a fixed address.
     pub(crate) local_source: LocalSource,
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
@@ -76,6 +77,7 @@ impl Check<'_> {
         Ok(Response { has_previous_layout, host_subnets: parse_host_subnets(&response)? })
     }
 
+    /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
     fn divided(&self) -> &[(IpNet, u8)] {
         self.subnets.map_or(&[], |subnets| &subnets.divided)
     }
@@ -107,6 +109,7 @@ impl Check<'_> {
     /// then have been offline, and another host may have taken over its host subnets. `saved` is the content of the
     /// agent's state file for the network.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
+        // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
         parse_tunnel_address(saved).is_some_and(|address| address != self.vxlan.local)
             && matches!(context.host.link(&device), Ok(None))
@@ -144,8 +147,8 @@ impl Check<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // If the agent's state file `id` is missing, no agent has ever reserved an address range for this host. Return
-        // `None`, so that the range is derived from the host's tunnel address.
+        // The agent saves this host's id in the file `id`. If that file is missing, no agent has ever reserved an
+        // address range for this host. Return `None`, so that the range is derived from the host's tunnel address.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }

@@ -32,7 +32,8 @@ pub struct Overlay {
     pub(crate) bridge: Bridge,
     pub(crate) vxlan: Vxlan,
     pub(crate) peers: Peers,
-    /// The interface in `underlay`. `None` if `underlay` is an address or missing.
+    /// The interface in the configuration key `underlay`, or the WireGuard device of an encrypted network. `None`
+    /// otherwise.
     pub(crate) underlay: Option<String>,
     /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
@@ -55,7 +56,8 @@ pub struct Overlay {
     pub(crate) pod_network: bool,
     /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
     pub(crate) ipv4_only: bool,
-    /// `runtimeConfig.skipIpForward`: the caller enables IPv4 forwarding.
+    /// `runtimeConfig.skipIpForward`: the plugin does not set `net.ipv4.ip_forward`. cnm passes this flag when a host
+    /// joins an overlay without a container, because Docker sets its drop policy only if the sysctl is still 0.
     pub(crate) skip_ip_forward: bool,
 }
 
@@ -198,6 +200,7 @@ impl Overlay {
             };
             return self.claimed_gateway_mac.unwrap_or(Mac::of_gateway(last_bytes));
         }
+        // All hosts share the gateway, so derive a locally administered (0x02) address from the VNI.
         let [_, high, middle, low] = self.vxlan.vni.to_be_bytes();
         Mac([0x02, b'v', b'x', high, middle, low])
     }
@@ -239,8 +242,8 @@ impl Tunnel {
         Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
     }
 
-    /// Asks `overlay-agent` to check the network and to name this host's host subnets. Returns `None` if the network
-    /// does not use the agent.
+    /// Asks `overlay-agent` to compare the network's settings with the other hosts' settings, and to return this host's
+    /// host subnets. Returns `None` if the network does not use the agent.
     fn ask_agent(
         &self,
         request: &Request,

@@ -123,6 +123,8 @@ the VXLAN device are deleted with the last container.";
         };
         network.resources.extend([SharedResource::Link(vxlan), SharedResource::Port { link: name.clone(), flags }]);
 
+        // A control plane reads this host's containers from the bridge's static entries, and writes the entries for
+        // other hosts itself. Without a control plane, the entries for other hosts come from the configuration.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
@@ -132,6 +134,7 @@ the VXLAN device are deleted with the last container.";
             ]);
         }
 
+        // If the underlay is a VPN, these routes keep VXLAN packets off the default route while the VPN is down.
         network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
         // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
         // configured.
@@ -233,9 +236,9 @@ impl Overlay {
     }
 }
 
-/// Disables the learning of MAC addresses on the port of an endpoint. Its static entry is enough. Otherwise a container
-/// could send a frame with another container's MAC address, and the control plane would redirect the victim's traffic
-/// on all hosts.
+/// Disables MAC learning on an endpoint's bridge port. ADD creates a static FDB entry for the port, so learning is not
+/// needed. With learning, a container could send a frame with another container's MAC address, and the control plane
+/// would redirect the victim's traffic on all hosts.
 fn disable_learning(resources: &mut Vec<Resource>, port: &str) {
     for resource in &mut *resources {
         if let Resource::Port { flags, .. } = resource {

@@ -14,6 +14,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     let links = context.host.links().map_err(kernel_error)?;
     let on_port = |link: &&Link| matches!(link.kind, LinkKind::Vxlan(other) if other.port == port);
     let devices: Vec<&Link> = links.iter().filter(on_port).collect();
+    // If the overlay's own device is up, it already has the port.
     if devices.iter().any(|device| device.up && device.name == format!("vx{vni}")) {
         return Ok(());
     }
@@ -27,6 +28,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         // A device in `external` mode has VNI 0, and sockets of both address families.
         let has_same_family = other.vni == 0 || other.local.is_ipv4() == local.is_ipv4();
         let advice = format!("delete {} if nothing needs it", device.name);
+        // A device with a flag such as `external` or `gbp` cannot share its UDP port with cnm's devices.
         if has_same_family && device.up && device.has_exclusive_port {
             return refuse(format!("the VXLAN device {}, which does not share it", device.name), &advice);
         }

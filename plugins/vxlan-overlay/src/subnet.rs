@@ -47,11 +47,12 @@ pub(crate) struct Division<'a> {
     pub(crate) local: IpAddr,
     /// Tunnel addresses of the other hosts, as far as the configuration has them.
     pub(crate) peers: &'a [IpAddr],
-    /// Whether a subnet is divided between the hosts even if its range does not set the key `hostPrefix`.
+    /// Whether a subnet is divided between the hosts even if its range does not set the key `hostPrefix`. This is true
+    /// for networks with a control plane (`overlay-agent` or EVPN).
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// Whether a range may be the `podCIDR` of a node.
+    /// Whether this is a Kubernetes pod network, in which `rangeStart` and `rangeEnd` may span the node's `podCIDR`.
     pub(crate) pod_network: bool,
     /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
     /// address.
@@ -92,8 +93,9 @@ impl Division<'_> {
     /// Converts a configured range into the host-local ranges from which this host assigns addresses, and records their
     /// subnets in `subnets`.
     ///
-    /// The ranges keep the subnet of the whole network. So a container can request an address in the host subnet of
-    /// another host, and keeps its address when it moves here.
+    /// Each returned range has the whole network as its `subnet`; only `rangeStart` and `rangeEnd` limit it to the host
+    /// subnet. So a container can request an address in another host's host subnet, and keep its address when it moves
+    /// to this host.
     fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
@@ -102,7 +104,9 @@ impl Division<'_> {
         let gateway = range.ip("gateway")?;
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
+        // Do not divide the subnet if the configuration fixes this host's range, or if no division is requested.
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
+            // With a control plane, each host needs its own gateway address, so the default is `rangeStart`.
             let host_gateway = if self.by_default && self.is_gateway { start } else { None };
             if self.by_default {
                 // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.

@@ -1,4 +1,7 @@
 //! Finds this host's address and interface for the VXLAN packets, and the MTU between the hosts.
+//!
+//! The *underlay* is the network between the hosts. The *tunnel address* (`local`) is this host's address in the
+//! underlay, and the *peers* are the hosts that the configuration lists.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +107,9 @@ impl UnderlayConf {
 
     /// Finds the address, the interface and the MTU on this host. Removes this host from `peers`.
     ///
-    /// `preferred` is used if the configuration names no address, and the host or the named interface has it.
+    /// `preferred` is the existing VXLAN device's address, or the address that `overlay-agent` has chosen. It becomes
+    /// the tunnel address if the configuration specifies none, and if the host has it (on the configured interface, if
+    /// any).
     pub(crate) fn resolve(
         &self,
         request: &Request,
@@ -142,6 +147,7 @@ impl UnderlayConf {
             None if path_mtu.is_none() => uplinks(host)?,
             None => Vec::new(),
         };
+        // A VXLAN device that is bound to an interface sends only through it, so that interface also limits the MTU.
         let mtu = if bound.is_some() || path_mtu.is_none() {
             interfaces.iter().map(|link| link.mtu).chain(path_mtu).min()
         } else {
@@ -191,6 +197,7 @@ impl UnderlayConf {
             return default_address(command, host, peers);
         }
 
+        // Encrypted overlays always use the WireGuard device's IPv6 address.
         let family = if self.encrypted { Some(Family::V6) } else { peers.hosts().first().copied().map(Family::of) };
         self.local_address(command, host, device, family)
     }
@@ -362,8 +369,9 @@ fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
-/// Returns the subnets that are reached through a VPN: the subnet of its local address, and the destinations of its
-/// routes, which can be single addresses.
+/// Returns the subnets that are reached through the interface `vpn`: the subnet of the tunnel address `local`, and the
+/// destinations of the VPN's routes. A route counts if it leads to a single address, or if its destination contains
+/// `local`.
 ///
 /// Only ADD includes the routes. CHECK must not, because the VPN may have gained routes since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
