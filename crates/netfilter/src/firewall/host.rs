@@ -1,4 +1,8 @@
-//! The state of [`HostFirewall`], and its nftables part.
+//! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
+//!
+//! An *intent* is a plugin's request, such as "masquerade this subnet". *Accept rules* are rules that cnm adds to other
+//! programs' firewalls, so that they forward the packets of containers. The *owners* of a shared chain are the networks
+//! and endpoints that need the chain.
 
 use firewall_settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
@@ -23,22 +27,27 @@ use crate::wire::{Nft, Reply, cache};
 pub struct HostFirewall {
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
-    /// The replies to [`upgrade::REQUESTS`], until [`HostFirewall::upgrade`] has used them.
+    /// The kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables have the current layout. Empty
+    /// after [`HostFirewall::upgrade`] has used them.
     versions: Vec<Reply>,
     /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
-    /// Whether a comparison has found a subnet missing from its firewalld zone.
+    /// Whether `compare` has found a subnet missing from its firewalld zone. If so, `add_to_zones` adds the subnets
+    /// even if cnm has recorded them as added.
     pub(crate) has_left_zone: bool,
-    /// The zone members that the last `install` needs. They are added after the host lock is released.
+    /// The subnets and interfaces that the last `install` needs in firewalld's zones. `add_to_zones` adds them after
+    /// the host lock is released, because firewalld can be slow.
     pub(crate) planned_members: Vec<ZoneMembers>,
     /// Whether `compare` has found differences. If so, `install` also checks the rules that a normal ADD skips for
     /// speed.
     pub(crate) has_differences: bool,
     /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
     pub(crate) has_met_loaded_rules: bool,
-    /// Whether `install` has added an owner to a shared chain.
+    /// Whether `install` has registered a network or endpoint as a new owner of a shared chain. The configuration may
+    /// then have changed, so `install` searches for chains of the earlier configuration.
     pub(crate) has_new_owners: bool,
-    /// Whether `install` has found a recorded `acceptPublishedPorts` that differs from the configuration.
+    /// Whether `install` has found that the network's existing rules were created with another value of
+    /// `acceptPublishedPorts`.
     pub(crate) has_changed_setting: bool,
     pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
@@ -57,8 +66,8 @@ const OLDEST_KERNEL: (u32, u32) = (5, 8);
 pub(crate) const ADMIN_CHAIN: &str = "CNI-ADMIN";
 
 impl HostFirewall {
-    /// Creates the firewall without opening a socket. `is_own_address` helps to select the conntrack entries of
-    /// published ports.
+    /// Creates the firewall without opening a socket. `is_own_address` tests whether an address belongs to the host,
+    /// which is needed to find the conntrack entries of published ports.
     #[must_use]
     pub const fn new(is_own_address: IsOwnAddress) -> Self {
         Self {
@@ -100,6 +109,8 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
             *versions = view.replies;
+            // The remaining replies are for cnm's NAT chains. If such a chain exists, the kernel has the required
+            // modules, and the slow test in `check_backend` is unnecessary.
             let nat_chains = versions.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
@@ -143,6 +154,7 @@ impl HostFirewall {
     /// Creates the objects of cnm's tables that `intents` need, then the accept rules of iptables.
     pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = Required::of(owner, intents);
+        // The rule that drops router advertisements is optional, so it must not make a kernel without nf_tables fail.
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
         }
@@ -150,6 +162,8 @@ impl HostFirewall {
             return Ok(());
         }
 
+        // Accept rules depend on the host's settings file. If the file is invalid, install only the other rules;
+        // `install` reports the error afterwards.
         if has_accept_rules(intents) && FirewallSettings::read().is_err() {
             required.remove_accepts();
         }
@@ -163,6 +177,8 @@ impl HostFirewall {
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
+            // Ask whether firewalld's table exists. This request must be the last, because `plan_zone` gets the last
+            // reply.
             requests.push(FIREWALLD_REQUEST);
         }
 
@@ -173,6 +189,7 @@ impl HostFirewall {
         };
         let nft = self.required_nft()?;
         let mut result = ruleset::install(nft, &required, &requests, &mut accept);
+        // If the kernel lacks nftables for bridges, retry without the optional rule that drops router advertisements.
         if result.as_ref().is_err_and(|error| WITHOUT_BRIDGES.contains(&error.errno))
             && required.remove_router_advertisements()
         {
@@ -184,6 +201,7 @@ impl HostFirewall {
         self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
+        // A subnet whose chains come from a saved ruleset counts as new, because iptables-legacy may lack its rules.
         let is_new = installed.has_new_chains || installed.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
@@ -193,7 +211,7 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns the shared chains because of which [`HostFirewall::install_nftables`] would fail.
+    /// Returns the conflicts with existing shared chains that would make [`HostFirewall::install_nftables`] fail.
     pub(super) fn find_nftables_conflicts(
         &mut self,
         owner: &Owner,
@@ -205,7 +223,8 @@ impl HostFirewall {
         }
 
         self.required_nft()?;
-        // The sets of an outdated layout have other keys, and only an upgrade would show the conflicts.
+        // Skip a table with an earlier release's layout. Its sets have other keys, so it would have to be upgraded
+        // first, but this function must change nothing.
         if upgrade::outdated_tables(&self.versions).any(|table| table == INET) {
             return Ok(Vec::new());
         }

@@ -1,4 +1,8 @@
-//! [`HostFirewall`] selects the backends for each intent.
+//! Implements the trait `Firewall` for [`HostFirewall`], by passing each intent to its backend (nftables or iptables).
+//!
+//! An *intent* is a plugin's request, such as "masquerade this subnet", and `owner` is the attachment for which the
+//! plugin was called. *Accept rules* are rules that cnm adds to other programs' firewalls. The host's settings file
+//! (`FirewallSettings`) controls them. The module `reference` handles rules of the CNI reference plugins.
 
 pub(crate) mod host;
 mod ingress;
@@ -53,6 +57,8 @@ impl Firewall for HostFirewall {
     }
 
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
+        // With the iptables programs, reading and writing the rules are separate commands. No other plugin may change
+        // the rules in between.
         publishing::use_iptables(intents) || self.forwards_by_programs(intents)
     }
 
@@ -67,12 +73,15 @@ impl Firewall for HostFirewall {
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Report invalid settings only after the installation, so that a repair still restores the isolation rules.
+            // Fail on an invalid settings file only now, after the other rules are installed. So a repair still
+            // restores the rules that isolate networks.
             FirewallSettings::read()?;
         }
 
         // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
-        // of the map `chain_users`, so search only if there is a sign that something has changed.
+        // of the map `chain_users`, which records who needs each chain. So search only after a sign of change: a
+        // conflict, a new entry in that map, a restored ruleset, a difference that `compare` has found, or a changed
+        // `acceptPublishedPorts`.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
@@ -93,13 +102,15 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
+        // CHECK accepts the incomplete rules of 0.1.0-alpha and 0.1.0-beta, until an ADD or REPAIR completes them.
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
         if has_accept_rules(intents)
             && let Err(error) = FirewallSettings::read()
         {
-            // Report a difference: an error would end a repair before it has restored the isolation rules.
+            // Report an invalid settings file as a difference. A repair calls `compare` first, so an error would stop
+            // it before it has restored the rules that isolate networks.
             return Ok(vec![error.to_string()]);
         }
         let intents = self.with_backends(intents);
@@ -144,7 +155,7 @@ impl Firewall for HostFirewall {
                     errors.add(ruleset::delete_endpoint(nft, owner, known));
                     errors.add(reference::delete(nft, owner));
                 }
-                // The backend may have changed since ADD.
+                // Look for iptables rules whichever backend is configured now: the backend may have changed since ADD.
                 let masqueraded = masqueraded(known.unwrap_or_default(), |_| true);
                 errors.add(masquerade::remove(nft, owner, &masqueraded.addresses));
                 errors.into_result()

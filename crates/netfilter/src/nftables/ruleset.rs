@@ -1,7 +1,14 @@
-//! Creates, compares and deletes the objects that features describe.
+//! Creates, compares and deletes the chains and set elements in cnm's nftables tables.
 //!
-//! Every change is one transaction. It is planned from a snapshot and carries the snapshot's generation, so the kernel
-//! refuses it if another program has changed the ruleset meanwhile.
+//! `Required` lists the objects that a plugin needs. A *base* is the fixed sets and chains of one feature, such as
+//! masquerading. A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and
+//! endpoints that need it; the map `CHAIN_OWNERS` has one element for each owner of each chain. A *tag* is the pair of
+//! hashes that identifies an owner in an element's comment. *Accept rules* are cnm's rules in other programs'
+//! firewalls.
+//!
+//! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
+//! snapshot and carries the snapshot's generation id, so the kernel refuses it if another program has changed the
+//! ruleset meanwhile.
 
 use std::collections::HashSet;
 
@@ -38,7 +45,7 @@ struct ChainSnapshot {
     uses: Option<u32>,
 }
 
-/// Looks for the required objects, and sends the caller's `requests`, in one send.
+/// Looks up the required objects in the kernel. The caller's `requests` are sent in the same netlink batch.
 pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_>]) -> Result<Snapshot, KernelError> {
     let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
@@ -154,7 +161,8 @@ pub(crate) struct Installed {
     pub(crate) had_loaded_owners: bool,
 }
 
-/// Creates the required objects that are missing.
+/// Creates the required objects that are missing. `plan_more` gets the replies to `requests`, and can add steps to the
+/// same transaction.
 pub(crate) fn install(
     nft: &mut Nft,
     required: &Required,
@@ -171,7 +179,8 @@ pub(crate) fn install(
             installed.has_new_owners |= existing.is_none();
             installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // A saved ruleset may contain other programs' chains without current accept rules, so check all subnets.
+        // Accept rules are normally corrected only for new chains. But restoring a saved ruleset may have reset other
+        // programs' chains, so treat all chains as new in that case.
         if installed.had_loaded_owners {
             new.clone_from(&required.chains);
         }
@@ -187,8 +196,8 @@ pub(crate) fn install(
     Ok(installed)
 }
 
-/// Plans the required elements like [`install`], and returns their conflicts instead of sending a transaction. Ignores
-/// the chains that ADD would delete because they contradict the `intents` of `owner`.
+/// Returns the conflicts that would make [`install`] fail, without changing anything. Ignores chains of the network's
+/// earlier configuration: they contradict the current `intents` of `owner`, so ADD would delete them.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &Required,
@@ -207,6 +216,8 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
+        // Report one conflict for each owner of the chain to which the existing element jumps. The caller can then
+        // ignore owners that do not exist any more.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
@@ -230,8 +241,8 @@ fn plan_element(
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
-        // COMPAT(0.2.0): its DEL leaves such ranges in the set. They have no owner, so overlapping ranges can be
-        // replaced.
+        // COMPAT(0.2.0): that release's DEL leaves address ranges without a verdict in the set. Such ranges have no
+        // owner, so the ranges that overlap the new one can be deleted.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -252,7 +263,8 @@ fn plan_element(
         {
             Ok(Vec::new())
         }
-        // The existing element belongs to another shared chain, which another network may need.
+        // An element without a comment belongs to a shared chain. The existing element jumps to another chain, which
+        // another network may need, so do not replace it.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
@@ -289,12 +301,15 @@ fn compare_element(wanted: &Element, existing: Option<&Element>) -> Option<Strin
     }
 }
 
-/// Deletes the elements of one endpoint. `known` are its intents, if the caller knows them.
+/// Deletes an endpoint's own set elements, which implement `macspoofchk`. `known` describes the rules that ADD has
+/// installed, if the caller can reconstruct them. That usually saves a dump of the sets.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
     let is_own = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // The configuration or the MAC address may have changed since ADD, but the name of the bridge port has not.
+        // `intents` may be outdated, because the configuration or the MAC address may have changed since ADD. So also
+        // look up the element for the bridge port, whose name never changes. If the replies do not match the intents,
+        // fall back to the dump.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
@@ -360,7 +375,7 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
         let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
         nft.transact(|nft| {
             let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
-            // Other changes do not matter, so the generation is not sent.
+            // Send no generation id: the deletion stays correct even if other parts of the ruleset change meanwhile.
             Ok((None, existing.filter(|element| is_of(element, select)).map(Step::DeleteElement).collect()))
         })?;
     }
@@ -388,6 +403,7 @@ pub(crate) fn delete_owner_elements(
             let generation = nft.generation()?;
             let owners = nft.elements(&[&CHAIN_OWNERS])?.into_iter();
             let (mut leaving, mut staying): (Vec<_>, Vec<_>) = owners.partition(select);
+            // A transaction must fit into the socket's buffer, so leave the owners beyond `MAX_STEPS` to the next one.
             is_complete = leaving.len() <= MAX_STEPS;
             staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
 
