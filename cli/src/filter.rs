@@ -71,9 +71,11 @@ impl Filter {
             Self::Driver(name) => driver(network) == name || network.main_plugin().name == *name,
             Self::Id(id) => network.metadata.id.starts_with(id),
             Self::Name(pattern) => Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(&network.name)),
+            // Docker's name for the scope `cluster` is `swarm`.
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
+            // An overlay of other hosts is custom, although `is_built_in` is true for it because it has no file here.
             Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
             // Built-in networks never count as dangling, so that the filtered list can be passed to `cnm rm`.
             Self::Dangling(dangling) => (usage == Usage::InUse || network.is_built_in()) != *dangling,

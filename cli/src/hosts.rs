@@ -4,7 +4,8 @@ use agent_protocol::status::{Host, TestedPort};
 
 use crate::output::{Style, cell};
 
-/// Returns the state of a host's agent.
+/// Returns the state of a host's agent. It is `running` while its heartbeats arrive, and `silent` when they have
+/// stopped. It is `down` if the host answers no pings either.
 pub(crate) fn agent_state(host: &Host) -> &'static str {
     match host {
         Host { alive: true, .. } => "running",

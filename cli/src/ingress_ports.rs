@@ -20,6 +20,7 @@ pub(crate) struct PublishedPort {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PortEntry<'a> {
     network: &'a str,
+    /// The IP protocol number, like 6 for TCP.
     protocol: u8,
     port: u16,
     containers: Vec<String>,
@@ -48,8 +49,8 @@ pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
     containers_by_port(status, |_, _| "").into_iter().map(port).collect()
 }
 
-/// Returns a table row (network, port, containers) for each ingress port or long port range. Marks containers that are
-/// drained or not listening.
+/// Returns a table row (network, port, containers) for each ingress port or long port range. Adds a remark to
+/// containers that refuse connections to the port, or that `cnm drain` has taken out of load balancing.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
         // A container counts as listening if it listens on IPv4 or on IPv6.

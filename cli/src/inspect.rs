@@ -86,6 +86,7 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     let subnet: IpNet = lowest.subnet.parse().ok()?;
     let first = lowest.start.unwrap_or(subnet.network());
     let last = highest.end.unwrap_or(subnet.broadcast());
+    // Split the range into CIDR blocks. If one block covers the range exactly, print that block.
     let mut parts = match (first, last) {
         (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
         (IpAddr::V6(first), IpAddr::V6(last)) => IpSubnets::V6(Ipv6Subnets::new(first, last, 0)),
@@ -162,6 +163,7 @@ fn containers(endpoints: &[&Attachment]) -> Value {
 /// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
+    // Docker's driver passes the endpoint's id as `CNI_CONTAINERID`, and the container's id separately as `engine_id`.
     if container::engine_id(attachment).is_some() {
         return container_id.clone();
     }

@@ -66,6 +66,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         Command::Overlay => require_root().and_then(|()| overlay::overlay(style)),
         Command::Drain { container } => {
             require_root()?;
+            // Fetch the names and ports of new Docker containers from Docker's API.
             docker_driver::catch_up(&runtime, Containers::New);
             commands::drain::drain(&runtime, &container, style)
         }
@@ -108,6 +109,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
+    // Docker's driver learns a network's name only with the first container. Query Docker for the names on the command
+    // line, so that the command also finds Docker networks that were never used.
     if is_root() {
         names.into_iter().flatten().for_each(|name| docker_driver::learn_name(runtime, name));
     }
@@ -117,6 +120,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Rm(arguments) => {
             wait_for_deleted_sandboxes(runtime)?;
             let removed = visit_all(runtime, |runtime| network::remove(runtime, &arguments));
+            // Update the sandboxes' DNS files in `/etc/netns`, which may still refer to a removed network.
             name_files::update_all(runtime);
             removed
         }

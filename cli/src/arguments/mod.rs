@@ -230,8 +230,8 @@ pub(crate) enum NetworkCommand {
 }
 
 impl NetworkCommand {
-    /// Whether the command changes networks or connections right from its start. False for `prune`, which first asks
-    /// for confirmation.
+    /// Whether the command changes networks or connections right from its start. The caller then requires root, and
+    /// blocks termination signals. False for `prune`, because Ctrl-C must work at its confirmation prompt.
     pub(crate) fn is_change(&self) -> bool {
         match self {
             Self::Create(_) | Self::Rm(_) | Self::Connect(_) | Self::Disconnect(_) | Self::Del(_) | Self::Repair(_) => {
@@ -250,8 +250,8 @@ impl NetworkCommand {
         }
     }
 
-    /// Returns the networks whose containers the command needs. An empty slice means all networks, and `None` means
-    /// that the command needs no containers.
+    /// Returns the networks whose containers the command reads or changes. The caller uses them to decide whether to
+    /// enter rootless podman's namespaces. An empty slice means all networks, and `None` means no network.
     pub(crate) fn networks(&self) -> Option<&[String]> {
         Some(match self {
             Self::Ls(_) | Self::Trace(_) => &[],
@@ -382,6 +382,7 @@ pub(crate) fn write_manual(directory: &Path) -> io::Result<()> {
 }
 
 impl NetworkCommand {
+    /// Fills in missing options from `CNI_IFNAME`, `CNI_ARGS` and `CAP_ARGS`, as cnitool does.
     fn add_variables(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
         match self {
             Self::Connect(arguments) => arguments.attachment.add_variables(variable),

@@ -38,6 +38,8 @@ pub(crate) fn run(runtime: &Runtime, command: ClusterCommand, style: Style) -> R
     }
 }
 
+/// Creates a cluster, and prints its join token. The token's `seeds` are the addresses that a joining host contacts;
+/// the first seed is this host.
 fn init(runtime: &Runtime, address: Option<IpAddr>, style: Style) -> Result<Output, Error> {
     let (token, started) = membership::init(runtime, address)?;
     let mut text = format!("{}\n", style.green(&format!("this host ({}) is the first of a cluster", token.seeds[0])));
@@ -82,6 +84,7 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
     })
 }
 
+/// Joins the cluster of `token`, and reports whether VXLAN packets reach each other host.
 fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error> {
     if let Started::ByUser(program) = membership::join(runtime, token)? {
         let text = start_advice(&program) + "Then `cnm status` tests the connections to the other hosts.\n";
@@ -90,6 +93,7 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
 
     let mut status = membership::wait_for_contact(token)?;
     for host in &status.hosts {
+        // Report a closed VXLAN port only if the agent has not already reported a problem with this host.
         let is_reported = status.problems.iter().any(|problem| problem.host.as_ref() == Some(&host.name));
         if let Some(closed) = host.ports.iter().find(|port| !port.open && !is_reported) {
             let msg = format!("VXLAN packets do not pass between this host and {}", host.name);
@@ -109,6 +113,8 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     Ok(Output::new(text, json).with_problems(&status.problems))
 }
 
+/// Lists the hosts, with the address ranges that each has reserved in the overlays (host subnets). In the JSON, `alive`
+/// means that a heartbeat has arrived recently, and `down` that the host answers no pings either.
 fn list(style: Style) -> Result<Output, Error> {
     let mut status = agent::status()?;
     status.hosts.sort_by_cached_key(|host| sort_key(&host.name));
@@ -169,6 +175,7 @@ fn remove(hosts: &[String]) -> Output {
     Output { text: removed.iter().map(|host| describe(host, "is removed")).collect(), json: json!(removed), errors }
 }
 
+/// Formats the line for a host that is gone from the cluster. `what` is the verb phrase, like `is removed`.
 fn describe(Removed { host, subnets }: &Removed, what: &str) -> String {
     let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
     format!("{} {what}{free}\n", cell(host))

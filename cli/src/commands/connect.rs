@@ -33,6 +33,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
         .map_err(|error| mistakes::explain(runtime, &selector, "connect", error))?;
 
     let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
+    // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
     if !mappings(&attachment).is_empty() {
         // Ignore the error: the sandbox is connected, and `cnm status` reports rules that cannot be read.
         ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
@@ -66,6 +67,7 @@ fn run_disconnect(
 
     let Attachment { network, ifname, .. } = &attachment;
     let sandbox = &selector.sandbox;
+    // `is_saved` means that the saved result of an ADD was found. The plugins' DEL has run in either case.
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {

@@ -136,6 +136,8 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
+    // The network is known only from a container's saved result. That is no problem for a network of an unknown program
+    // (`Origin::Other`), whose file may be in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(host, name)?;
     }
@@ -154,6 +156,7 @@ fn add_containers(network: &mut GraphNetwork, locator: &Locator, containers: Vec
     }
 }
 
+/// Formats an ingress port, which every host of an overlay publishes, with the containers that serve it.
 fn describe_port(port: &PublishedPort) -> String {
     format!("{} of all hosts → {}", port.port, port.containers.join(", "))
 }
@@ -181,7 +184,8 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
     }
 }
 
-/// Returns an attachment's published ports, like `8080→80/tcp`.
+/// Returns an attachment's published ports, like `8080→80/tcp`. The key `DOCKERS_PORTS` holds the ports that Docker
+/// publishes itself, without the plugin `portmap`.
 fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mappings =
         ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());

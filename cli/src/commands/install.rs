@@ -135,6 +135,7 @@ fn install_and_activate(
     // Enable a unit only at its first installation: the administrator may have disabled it since.
     let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !layout.unit_dir.join(unit).exists());
     installation.pending_units().extend(new_units.map(String::from));
+    // cnm creates its state directories on demand. Record the missing ones, so that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {
         installation.record_missing(Path::new(directory));
     }
@@ -142,6 +143,7 @@ fn install_and_activate(
     let backup_dirs = installation.install(files)?;
 
     let mut runtime = runtime.clone();
+    // Put the plugin directory first in `CNI_PATH`, so that the upgrade calls the new plugins.
     runtime.path.insert_str(0, &format!("{}:", layout.plugin_dir.display()));
     let upgraded = upgrade(&runtime, previous_version.as_deref(), Caller::Install)?;
     let started = start_units(installation);
@@ -205,6 +207,7 @@ fn next_step(plugin_dir: &Path) -> String {
             plugin_dir.display()
         );
     }
+    // A host that has a configuration of `overlay-agent` already belongs to a cluster.
     if Path::new(CONFIG_FILE).exists() {
         return text + "next: `cnm status` checks this host and its cluster\n";
     }

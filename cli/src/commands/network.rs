@@ -91,6 +91,8 @@ fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) ->
 /// If configurations or results cannot be read, or the format is invalid.
 pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -> Result<Output, Error> {
     let format = list_format(arguments).map(Format::parse).transpose()?;
+    // List the networks of this host, the networks that are known only from their containers' saved results, and the
+    // overlays that exist only on other hosts.
     let mut networks = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?;
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
@@ -163,7 +165,8 @@ pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error>
     }
 }
 
-/// Returns the JSON that `ls --json` prints for a network.
+/// Returns the JSON that `ls --json` prints for a network. `default` is true for the built-in `bridge`, `host` and
+/// `none`.
 fn summary_json(network: &NetworkConfig, endpoints: Option<usize>) -> Value {
     let metadata = &network.metadata;
     json!({
@@ -225,7 +228,9 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     Ok(Output { text, json: details.into(), errors })
 }
 
-/// Returns a network's endpoints, or `None` if this process cannot see them.
+/// Returns a network's endpoints, or `None` if this process cannot see them. That is the case if the user may not read
+/// the saved results (`attachments` is `None`), or if only one of this process and the network belongs to rootless
+/// podman (`is_here` is false).
 fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
     let attachments = attachments.as_ref()?.iter();
     if !is_here(network) {
@@ -238,6 +243,7 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
+    // `is_built_in` is also true for an overlay of other hosts, because that overlay has no file here either.
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),

@@ -57,6 +57,7 @@ fn host_row(host: &Host) -> [String; 7] {
 }
 
 fn endpoint_row(entry: &Endpoint, network: &Network) -> [String; 5] {
+    // An endpoint without names is not a container, but a host's gateway in the overlay.
     let container = if entry.endpoint.names.is_empty() { "(gateway)" } else { entry.endpoint.short_name() };
     let addresses: Vec<String> = entry.endpoint.addresses.iter().map(ToString::to_string).collect();
     [&network.definition.name, container, &addresses.join(", "), &entry.mac, &entry.host].map(cell)

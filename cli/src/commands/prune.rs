@@ -93,6 +93,7 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
     text
 }
 
+/// Returns a network's report for `--json`. `asked` lists the plugins whose GC was called.
 fn report_json(report: &Report, options: &PruneOptions) -> Value {
     let endpoints = |attachments: &[Attachment]| endpoints_json(attachments);
     json!({

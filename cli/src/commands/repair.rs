@@ -21,6 +21,8 @@ use crate::output::{Output, Style, escape_control_characters};
 /// If an attachment cannot be repaired. The others are repaired nevertheless, and the text lists all of them.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
     let network = network_name(runtime, arguments)?;
+    // `--ingress` checks no container. It sets up the overlays that this host needs even without a local container, for
+    // example to publish the ports of containers on other hosts.
     if arguments.ingress {
         repair::join_ingress_networks(runtime, network.as_deref())?;
         return Ok(Output::new(String::new(), json!([])));
@@ -58,8 +60,11 @@ pub(super) fn repair_containers(
     style: Style,
 ) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
+    // Fetch the names and ports of Docker's containers. A real repair fetches them for all containers, because Docker
+    // does not notify its driver of a rename.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     let mut host_text = String::new();
+    // Repair host-wide problems, such as stale firewall rules, only if no single network is selected.
     let host_changes = if network.is_some() {
         Ok(Vec::new())
     } else if dry_run {

@@ -14,6 +14,7 @@ use crate::output::{Output, Style, escape_control_characters, sort_key};
 
 /// Executes `cnm status` without an argument, which checks the whole host.
 pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> {
+    // Fetch the names and ports of new Docker containers from Docker's API, because the checks need them.
     docker_driver::catch_up(runtime, Containers::New);
     let mut report = status::examine_host(runtime)?;
     report.networks.sort_by_cached_key(|network| sort_key(&network.name));
@@ -30,6 +31,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 
     tables.push(probes_text(&report.probes, style));
     tables.retain(|table| !table.is_empty());
+    // Show which published ports pass the chains of other firewalls, such as ufw, that drop packets by default.
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
@@ -51,7 +53,9 @@ fn network_row(network: &NetworkStatus) -> [String; 4] {
     [network.name.clone(), network.driver.clone(), network.containers.to_string(), state.to_owned()]
 }
 
-/// Executes `cnm status NETWORK`, which checks one network.
+/// Executes `cnm status NETWORK`, which checks one network. In the JSON, `asked` says whether the plugins have run
+/// CNI's STATUS. `unchecked` counts the skipped containers, for example containers that another project's plugin has
+/// connected.
 pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Result<Output, Error> {
     if is_root() {
         docker_driver::catch_up(runtime, Containers::New);
@@ -65,6 +69,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
+    // Without STATUS, "ready" proves less, so say what was checked.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",
@@ -93,7 +98,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     Ok(Output::new(text, json).with_problems(&findings.problems))
 }
 
-/// Formats a table of the probed connections, and the lines `not probed:`.
+/// Formats a table of the connections that were probed with a test packet, and the lines `not probed:`.
 fn probes_text(probes: &Probes, style: Style) -> String {
     let mut rows = Vec::new();
     for connection in &probes.outbound {

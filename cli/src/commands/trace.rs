@@ -27,6 +27,7 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let (report, continuation) = trace::trace(runtime, &options, of_docker)?;
 
     let mut text = format_report(&report, style);
+    // If the packet's path continues on another host, print the command that traces the rest there.
     if let Some(Continuation { host, command }) = &continuation {
         text += &format!("continue on {}: {command}\n", escape_control_characters(host));
     }
@@ -48,6 +49,7 @@ fn format_report(report: &Report, style: Style) -> String {
     }
 
     text += &report.cause.as_ref().map_or_else(|| style.green("REACHED") + "\n", |cause| format_cause(cause, style));
+    // List the parts of the packet's path that the trace cannot observe.
     for spot in &report.blind {
         text += &format!("{} {}\n", style.dim("not traced:"), escape_control_characters(spot));
     }

@@ -79,7 +79,8 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
 }
 
 /// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. If cnm came from
-/// a package, the package manager restores the plugins instead.
+/// a package, the package manager restores the plugins instead. A container is *handed over* if the restored plugins
+/// can disconnect it without cnm.
 fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
     // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
@@ -121,7 +122,8 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
     text
 }
 
-/// Lists what will be deleted. If stdin is a terminal, also asks for confirmation.
+/// Lists what will be deleted. If stdin is a terminal, also asks for confirmation. `plan` describes the expected
+/// outcome; nothing has been removed yet.
 fn announce(plan: &Cleared) -> Result<(), Error> {
     if !plan.networks.is_empty() {
         eprintln!("These networks will be deleted: {}", plan.networks.join(", "));

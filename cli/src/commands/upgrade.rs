@@ -54,12 +54,14 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
+    // Give cnm's link alias to the endpoints that the reference plugins created. A repair skips endpoints without it.
     match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
         Err(error) => eprintln!("warning: {error}"),
     }
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
+    // Find the networks whose outgoing packets the host drops, and other firewalls' chains that drop by default.
     let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
     let chains = default_drop_chains().map_err(warn).unwrap_or_default();
     let has_published_ports = chains.iter().any(|chain| chain.has_ports());
@@ -170,6 +172,7 @@ impl OldDaemon {
         // the same file below `/proc/PID/root`.
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
         let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
+        // A systemd service of the host may have its own mount namespace, for example because of `ProtectHome=`.
         let is_on_host = if runs_as_root {
             process.shares_namespace("user")
                 && process.shares_namespace("net")
@@ -196,6 +199,7 @@ impl OldDaemon {
         if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
             return dns::start_resolver(program).map_err(io::Error::other);
         }
+        // This resolver belongs to a rootless user, so start the new resolver as that user and in the same namespaces.
         if *kind == DaemonKind::Resolver {
             Relaunch::of(process, program)?.start()?;
             let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());

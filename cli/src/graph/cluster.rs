@@ -19,12 +19,15 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
     [this_host].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, length))).collect()
 }
 
+/// Describes another host, with its containers in the `drawn` networks.
 fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
     let mut described = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
+    // A problem with a VNI (VXLAN network id) concerns one overlay. A problem without a VNI concerns the whole host.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
     described.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
+    // The host takes part in an overlay if it has a tunnel address for the overlay's VNI.
     for overlay in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
         let name = &overlay.definition.name;
         if drawn.iter().all(|network| network.name != *name) {
@@ -52,6 +55,8 @@ fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, leng
         described.broken_paths.extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
+    // `!alive` means only that the agent's heartbeats have stopped; the containers may still be reachable. `down` means
+    // that the host answers no pings either, so the forwarding entries for its containers were deleted.
     if !host.alive && described.broken_paths.is_empty() {
         described.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
     }
@@ -66,6 +71,7 @@ fn container(located: &status::Endpoint) -> Container {
             Protocol::of_number(port.protocol).map_or_else(|| port.protocol.to_string(), |known| known.to_string());
         ports.push(format!("{}→{}/{protocol}", port.port, port.target.port()));
     }
+    // A container with IPv4 and IPv6 has each port twice.
     ports.dedup();
     let addresses = endpoint.addresses.iter().map(ToString::to_string).collect();
     Container { name: endpoint.short_name().to_owned(), addresses, ports, ..Container::default() }

@@ -77,6 +77,8 @@ impl Picture {
             }
         }
 
+        // Draw one box for the omitted containers of a network. Connect a network without containers to the host
+        // itself.
         for network in &host.networks {
             let Some(&to) = networks.get(network.name.as_str()) else { continue };
             let class = if is_cut_off(network) { "broken" } else { "member" };
@@ -108,6 +110,7 @@ impl Picture {
 
     fn render(mut self) -> String {
         let mut paths = Paths::default();
+        // Compute the layout. The three flags are `debug_mode`, `disable_opt` and `disable_layout`.
         self.graph.do_it(false, self.boxes.len() > MAX_SORTED_BOXES, false, &mut paths);
 
         let mut body = paths.0;
@@ -129,6 +132,7 @@ impl Picture {
             }
         }
 
+        // The image is the bounding box of all nodes, plus a margin.
         let mut start = Point::splat(f64::MAX);
         let mut end = Point::splat(f64::MIN);
         for (low, high) in self.graph.iter_nodes().map(|node| self.graph.pos(node).bbox(false)) {

@@ -27,11 +27,13 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
         let Ok(metadata) = path.symlink_metadata() else { continue };
         // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one link
         // with another project's plugin, every plugin name leads to that one binary. Do not back up these links:
-        // restoring them would install the binary under wrong names.
+        // restoring them would install the binary under wrong names. `UNIQUE_PLUGIN` is a name that only cnm installs,
+        // so it identifies such links.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }
 
+        // Copies of one binary have the same size and modification time. Read only one of the copies.
         let identity = copy_identity(&metadata);
         if metadata.is_file() && !is_own.contains_key(&identity) {
             is_own.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);

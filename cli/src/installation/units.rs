@@ -47,6 +47,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
     let mut unit = String::new();
     for line in template.lines() {
         if let Some(command) = line.strip_prefix("ExecStart=") {
+            // Keep systemd's prefix `@`, which passes the second word as `argv[0]`, in front of the path.
             let (prefix, command) = command.split_at(usize::from(command.starts_with('@')));
             let (program, arguments) = command.split_at(command.find(' ').unwrap_or(command.len()));
             if !is_default_plugin_dir(plugin_dir) && program == "cnm" {
@@ -54,6 +55,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
             }
             unit += &format!("ExecStart={}{arguments}\n", quote(&format!("{prefix}{bin_text}/{program}")));
         } else if line == "ProtectHome=yes" && ["/home", "/root"].iter().any(|home| bin_dir.starts_with(home)) {
+            // `ProtectHome=yes` would hide the binary from its own service.
             unit += "ProtectHome=read-only\n";
         } else {
             unit += &format!("{line}\n");

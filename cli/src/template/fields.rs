@@ -12,6 +12,7 @@ const AUX_ADDRESS: &str = "AuxAddress";
 
 /// Adds the template-only fields to a network's `docker network inspect` JSON.
 pub(super) fn add(network: &mut Value) {
+    // The rows of `cnm ls` have `ID` instead of `Id`, and need no additional fields.
     if network["Id"].is_null() {
         return;
     }
@@ -34,6 +35,7 @@ pub(super) fn add(network: &mut Value) {
 
 /// Removes the fields that [`add`] has added, before the template function `json` prints an object.
 pub(super) fn remove(object: &mut Map<String, Value>) {
+    // Only two kinds of objects have added fields: a network, and an entry of its `IPAM.Config`.
     let is_network = object.contains_key("IPAM");
     if !is_network && !object.contains_key(AUX_ADDRESS) {
         return;

@@ -48,7 +48,8 @@ impl Format {
         };
         // Expand `\t` and `\n`, which a shell passes literally inside single quotes.
         let text = if text == "json" { "{{json .}}".into() } else { text.replace("\\t", "\t").replace("\\n", "\n") };
-        // The template engine needs the keyword `call` to invoke a function that is stored in a field.
+        // The template engine needs the keyword `call` to invoke a function that is stored in a field. The last
+        // replacement turns `$call .Label`, which results from `$.Label`, into `call $.Label`.
         let text = text
             .replace(".Label \"", "call .Label \"")
             .replace(".Label `", "call .Label `")

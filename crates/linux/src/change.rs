@@ -22,12 +22,13 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
     changes.chunks(MAX_AT_ONCE).flat_map(|chunk| apply_at_once(sockets, netns, chunk)).collect()
 }
 
-/// Sends all of `changes` with one system call.
+/// Sends `changes` with one system call, unless all of them are `Change::DeleteLink`.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
     if indexes.iter().all(Result::is_err) {
         return indexes.into_iter().map(|index| index.map(drop)).collect();
     }
+    // Forget the cached indexes of host links, because they may refer to the links that are deleted.
     if changes.iter().any(deletes_links) {
         sockets.host_links.clear();
     }
@@ -38,6 +39,7 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
 
     let trace = Trace::start();
+    // `delete_link` sends each deletion separately, to avoid waiting until the kernel has freed the link.
     let replies = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
         indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
     } else {

@@ -26,7 +26,8 @@ pub struct Linux {
     firewall: HostFirewall,
     state_files: HostStateFiles,
     dns_server: Option<Box<dyn DnsServer + Send + Sync>>,
-    /// The host lock while this call holds it.
+    /// The locked `/run/cnm.lock`, while this call holds the lock. It protects the links and firewall rules that
+    /// several endpoints share.
     lock: Option<File>,
 }
 
@@ -207,6 +208,7 @@ impl Kernel for Linux {
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
         let missing = || KernelError::other("use the DNS server", "only CNI plugins can use container DNS");
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
+        // Pass the unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if this call has a sandbox.
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
         Ok(server)

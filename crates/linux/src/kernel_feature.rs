@@ -1,10 +1,12 @@
 //! Checks whether the kernel has an optional feature, without creating anything.
 //!
-//! - Queueing disciplines and actions: a request without the required options fails with `EINVAL`, or with `ENOENT` if
-//!   the kernel does not have the kind. The kernel loads the module for this request. That changes nothing else.
-//! - Kinds of links: loading the module of `ifb` or `dummy` creates devices on the host. So the kernel is asked for a
-//!   list of these links, which loads nothing. Then modprobe(8) is asked whether it would load the module.
-//! - The ingress queueing discipline and the classifier u32 cannot be requested like this. Their modules are looked up.
+//! - A qdisc or a tc action is tested by a request to create it without its required options. The request fails with
+//!   `EINVAL` if the kernel supports the kind, and with `ENOENT` if not. Its only effect is that the module is loaded.
+//! - A kind of link is tested without loading its module, because loading `ifb` or `dummy` creates devices on the host.
+//!   A link dump filtered by the kind shows whether the kernel knows the kind already. If not, a dry run of modprobe(8)
+//!   shows whether the module could be loaded.
+//! - The ingress qdisc and the classifier u32 cannot be tested by an invalid request. Their modules are looked up in
+//!   `/sys/module`, and then by a dry run of modprobe(8).
 //!
 //! If the host has no `modules.dep`, every module is assumed to be available.
 

@@ -102,11 +102,14 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
     let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
     let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
     match message.kind {
+        // Ignore the temporary links through which cnm injects test packets.
         RTM_NEWLINK | RTM_DELLINK if is_injector(message) => None,
+        // With the family `AF_BRIDGE`, the message means only that a port has left its bridge.
         RTM_DELLINK if message.payload.first() == Some(&AF_BRIDGE) => {
             number_at(IFI_INDEX).map(HostChange::LinkDegraded)
         }
         RTM_DELLINK => {
+            // The parser accepts only `RTM_NEWLINK`, which has the same layout.
             parse_link(&Message { kind: RTM_NEWLINK, ..*message }).map(Box::new).map(HostChange::LinkDeleted)
         }
         // `ifi_change` has the flags that have changed, `ifi_flags` their values.

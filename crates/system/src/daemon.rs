@@ -64,6 +64,7 @@ impl Daemon<'_> {
         let direct: Vec<OsString> = [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
         let in_unit = self.systemd_run().map(|prefix| [prefix, direct.clone()].concat());
 
+        // Try `systemd-run` first. If it is missing or fails, start the daemon directly.
         for command in in_unit.into_iter().chain([direct]) {
             if wait_until_ready(self.spawn(&command)?, &mut is_ready)? {
                 return Ok(());
@@ -164,6 +165,7 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
 
     let watch = move || {
+        // The inode, size and ctime of the last unusable replacement, so that it is tested and logged only once.
         let mut refused = None;
         loop {
             #[expect(clippy::disallowed_methods, reason = "a user has only few inotify instances")]

@@ -148,6 +148,7 @@ pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
+    // `network_group` serves only as a hash of the name, which selects the byte to lock.
     open_and_lock(NETWORK_LOCKS, Lock::Byte(byte_offset(network_group(name).into()), mode))
 }
 
@@ -167,6 +168,7 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
+    // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
     open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))
 }
 
@@ -186,6 +188,8 @@ fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
     let opened = match options.open(path) {
+        // The path is a symbolic link. Under RootlessKit it leads to root's lock file, so `run_path` selects a separate
+        // file for the user.
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };

@@ -79,6 +79,7 @@ pub fn show() -> Display {
             write_line(&positions().iter().map(describe).collect::<Vec<_>>().join(", "));
             pause = INTERVAL;
         }
+        // Erase the progress line if it was drawn at least once.
         if pause == INTERVAL {
             write_line("");
         }

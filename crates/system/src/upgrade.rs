@@ -88,7 +88,8 @@ impl ProcessContext {
     /// the namespaces of an unprivileged user.
     fn enter(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
-            // Ignore errors: systemd deletes the control group of a scope when its last process has ended.
+            // Writing 0 moves the calling process into the control group. Ignore errors: systemd deletes the control
+            // group of a scope when its last process has ended.
             let _ = nix::unistd::write(cgroup, b"0");
         }
         if !self.user.is_root() {

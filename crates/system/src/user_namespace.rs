@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn is_in_user_namespace() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    // The initial user namespace maps all 4294967295 user ids to themselves.
     !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 

@@ -135,6 +135,7 @@ impl Client<'_> {
         let mac = if is_unicast { server.mac } else { BROADCAST };
         let request = ClientMessage { address: Some(address), to, ..self.message(Kind::Request, start, self.options) };
         Ok(match self.request(&request, Server { mac, ..server }, audience, start + timeout)? {
+            // A DHCPACK for another address does not extend this lease.
             Reply::Accepted(ack) if ack.binding.address != address => Reply::Refused,
             answer => answer,
         })
@@ -171,6 +172,7 @@ impl Client<'_> {
         let is_answer = |answer: &ServerMessage| match answer.kind {
             Kind::Nak => answer.server().unwrap_or(answer.sender) == server.ip,
             Kind::Ack if answer.address.is_unspecified() => false,
+            // In the state REBINDING, any server may confirm the client's current address.
             Kind::Ack if audience == Audience::All && message.address == Some(answer.address) => true,
             Kind::Ack => answer.server().is_none_or(|other| other == server.ip),
             _ => false,

@@ -75,7 +75,8 @@ impl DhcpConf {
         if with_default {
             wanted.extend(DEFAULT_OPTIONS);
         }
-        // Classless routes must come before the routers (RFC 3442).
+        // Request the subnet mask first, then the classless routes, then the other options by number. RFC 3442 requires
+        // the classless routes before the routers.
         wanted.sort_unstable_by_key(|&option| (option > SUBNET_MASK, option != CLASSLESS_ROUTES, option));
         wanted.dedup();
         if !wanted.is_empty() {

@@ -43,6 +43,7 @@ impl DaemonClient<'_> {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
                 Ok(response) if response.is_empty() => {}
+                // Only the reference plugin's daemon speaks HTTP on this socket.
                 Ok(response) if response.starts_with("HTTP/") => {
                     let error = self.reference_daemon_error(&stream);
                     if !matches!(request, DaemonRequest::Del(_)) {
@@ -127,6 +128,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
 
+/// Parses the daemon's response. A response with the key `code` is a CNI error.
 fn parse_response(response: &str) -> Result<Json, Error> {
     let json = Json::parse(response.as_bytes())?;
     let node = Node::root(&json);

@@ -57,8 +57,9 @@ impl Interface {
     }
 
     /// Converts the interface into a DHCP client. This closes the netlink sockets, so a waiting client holds only one
-    /// file descriptor.
+    /// file descriptor. The client sends `options` in each message.
     pub(crate) fn into_client(mut self, options: &Options) -> Result<Client<'_>, Error> {
+        // The random MAC address only supplies four random bytes for the transaction id.
         let [_, _, a, b, c, d] = self.linux.random_mac().0;
         let socket = self.linux.open_dhcp_socket(Netns::Sandbox, self.link.index)?;
         Ok(Client { socket, mac: self.mac, id: u32::from_be_bytes([a, b, c, d]), options, cancelled: None })
@@ -78,8 +79,10 @@ impl Interface {
     }
 
     /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
-    /// failure.
+    /// failure. `priority` is the configured route metric.
     pub(crate) fn configure(&mut self, former: &FormerConfig, to: &Binding, priority: u32) -> Result<(), Error> {
+        // Without saved routes, the interface did not have the old address, for example because KubeVirt has moved the
+        // address to a virtual machine. Leave such an interface unchanged.
         let FormerConfig { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {
             // Delete the old address first: deleting a subnet's primary address also deletes its secondary addresses.

@@ -79,6 +79,7 @@ pub(crate) struct Lease {
     /// The DHCP options that the client sends in each message.
     pub(crate) sent: Options,
     pub(crate) state: State,
+    /// The leased address, with the DHCP options that the server has sent.
     pub(crate) binding: Binding,
     pub(crate) server: Server,
     /// When the server granted or last extended the lease, in seconds since the boot.

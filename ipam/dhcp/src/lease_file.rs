@@ -24,18 +24,23 @@ struct LeaseFile {
     container: String,
     ifname: String,
     netns: String,
+    /// The inode of the network namespace, which reveals that the path `netns` was reused.
     inode: u64,
+    /// The index of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     link: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mac: Option<String>,
+    /// The metric of the routes.
     #[serde(default)]
     priority: u32,
+    /// The DHCP options that the client sends.
     #[serde(with = "hex_options")]
     sent: Options,
     #[serde(default)]
     state: State,
     address: Ipv4Addr,
+    /// The DHCP options that the server has sent.
     #[serde(with = "hex_options")]
     received: Options,
     server: Ipv4Addr,
@@ -43,10 +48,13 @@ struct LeaseFile {
     /// The start of the lease in seconds since 1970. Used only if `since_boot` is missing, because the wall clock can
     /// jump.
     since: u64,
+    /// The start of the lease in seconds since the boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     since_boot: Option<u64>,
+    /// Whether the address or the routes have changed since ADD.
     #[serde(default)]
     changed: bool,
+    /// The interface's previous address and routes, kept until a new lease is applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former: Option<SavedFormer>,
 }

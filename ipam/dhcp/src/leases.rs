@@ -31,7 +31,8 @@ pub(crate) const DRIFT: Code = Code::Other(100);
 struct Slot {
     /// The lock that a thread holds while it changes the lease, including the wait for a DHCP server.
     writer: Mutex<()>,
-    /// The lease. This mutex is held only to copy or replace the value, so CHECK never waits for a DHCP server.
+    /// The lease with its renewal schedule, or `None` if the attachment has no lease. This mutex is held only to copy
+    /// or replace the value, so CHECK never waits for a DHCP server.
     renewal: Mutex<Option<Renewal>>,
     /// Set while a request waits for `writer`. It makes a worker thread cancel its DHCP exchange, and release `writer`.
     has_waiting_request: AtomicBool,
@@ -145,11 +146,13 @@ impl Leases {
 
             let mut renewal = self.new_renewal(target, link, State::Bound, ack);
             if let Err(error) = store::save(&self.settings.socket, &renewal.lease) {
+                // ADD fails, so release the address, unless an earlier ADD has left a lease in this slot.
                 if slot.get().is_none() {
                     let _ = renewal.release(&self.settings);
                 }
                 return Err(error);
             }
+            // Leave the route metric at 0: the plugin fills in the configured metric.
             let result = renewal.lease.binding.result(0);
             slot.set(renewal);
             Ok(result)
@@ -221,8 +224,9 @@ impl Leases {
         locked(&self.slots).get(attachment)?.get()
     }
 
-    /// REPAIR: requests a container's address again if its lease is lost. With `request.wait`, contacts a server at
-    /// once, also for an ended lease. Otherwise a worker thread does so later.
+    /// REPAIR: requests a container's address again if its lease is lost. With `request.wait`, this call contacts a
+    /// server, and also does so for a lease that has expired or was refused. Without `request.wait`, a worker thread
+    /// contacts the server later.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {

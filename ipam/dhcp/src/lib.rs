@@ -202,6 +202,8 @@ impl Plugin for Dhcp {
         if !daemon.may_have_leases() {
             return Ok(());
         }
+        // With a network name, the daemon also reports containers that have lost their leases. That does not prevent an
+        // ADD, so only callers like `cnm status` request it.
         let network = request.asks_for_all_problems().then(|| request.network.clone());
         daemon.ask(&DaemonRequest::Status { network }).map(drop)
     }

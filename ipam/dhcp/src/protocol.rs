@@ -79,7 +79,8 @@ impl DaemonRequest {
     }
 }
 
-/// Returns the error for a [`DaemonRequest::Unknown`]. Keep the text: plugins match its first and its last word.
+/// Returns the error for a [`DaemonRequest::Unknown`]. Keep the text: a network plugin detects that REPAIR is not
+/// supported by a message that begins with `unknown` and ends with the command.
 pub(crate) fn unknown_command(line: &str) -> Error {
     let json = Json::parse(line.as_bytes()).unwrap_or(Json::Null);
     Error::internal(format!("unknown command {}", Node::root(&json).required_text("command").unwrap_or_default()))

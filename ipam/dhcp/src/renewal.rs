@@ -1,8 +1,9 @@
 //! The state machine of one lease (RFC 2131, section 4.4.5).
 //!
-//! From T1 on, the daemon asks the lease's server for a renewal, and from T2 on any server. After a DHCPNAK or the
-//! expiry, the daemon removes the address from the interface, and sends DHCPDISCOVER until a server replies. Then it
-//! applies the new lease to the interface and to the container's DNS names.
+//! After the renewal time (T1), the daemon sends DHCPREQUEST to the lease's server. After the rebinding time (T2), it
+//! broadcasts the request to all servers. If the lease expires or the server sends DHCPNAK, the daemon removes the
+//! address from the interface, and sends DHCPDISCOVER until a server replies. Then it applies the new lease to the
+//! interface and to the container's DNS names.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -32,15 +33,19 @@ pub(crate) struct Renewal {
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
     ask_at: i64,
+    /// The consecutive failures to get a lease from a DHCP server.
     asking: Backoff,
     /// When to update the interface, the DNS names and the lease file. `None` if they are up to date.
     apply_at: Option<i64>,
+    /// The consecutive failures to update the interface, the DNS names or the lease file.
     applying: Backoff,
 }
 
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
+        // `former` holds the interface's old address and routes until a changed lease is applied. `link`, the
+        // interface's index and MAC address, is missing in old lease files; `apply` fills it in.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {
@@ -124,6 +129,7 @@ impl Renewal {
         released.map_err(|error| Error::internal(error.to_string()))
     }
 
+    /// Renews a valid lease, ends an expired lease, or acquires a new lease by DHCPDISCOVER.
     fn ask(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) -> Result<(), Error> {
         if self.lease.state == State::Bound && !self.lease.is_valid() {
             self.end("has expired");
@@ -150,6 +156,7 @@ impl Renewal {
             Reply::Refused => self.end("was refused by the server"),
             Reply::None => {
                 let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
+                // Only record and log the failure. Instead of a back-off, RFC 2131 waits half of the remaining time.
                 self.asking.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
                 self.ask_at = (now() + pause).min(deadline);

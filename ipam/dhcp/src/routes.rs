@@ -47,6 +47,7 @@ impl Transition<'_> {
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
         tables.sort_unstable();
         tables.dedup();
+        // The old lease had no routes, so use the table that has the route to the old subnet.
         if tables.is_empty() {
             let subnet = self.routes.iter().find(|route| is_subnet_route(route, self.from));
             tables.push(subnet.map_or(Some(TABLE_MAIN), |route| route.table));
@@ -71,6 +72,7 @@ impl Transition<'_> {
     fn default_metric(&self, previous: Option<&Route>) -> u32 {
         let is_new = previous.is_none();
         let metric = previous.map_or(self.priority, |route| route.priority);
+        // A new default route without a configured metric ranks after all other default routes.
         if is_new && metric == 0 {
             return self
                 .other_defaults
@@ -79,6 +81,8 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
+        // The route will be the newest, so it wins a tie. It may share a metric only with a route that it outranked
+        // before: the route of an interface that was connected earlier, and so has a lower index.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

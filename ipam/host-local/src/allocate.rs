@@ -136,6 +136,7 @@ fn reserve_requested<F: FileSystem>(
     }
 
     let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
+    // Refuse an address that the host or its router uses without a reservation.
     if let Some(holder) = store.find_holder()(address.into())? {
         return Err(taken(holder.to_owned()));
     }
@@ -162,6 +163,7 @@ fn reserve_next<F: FileSystem>(
             // The index listed the address as free, but it is reserved: another program has changed the directory
             // without the lock. Rebuild the index from the files.
             Some(_) => store.reread()?,
+            // The range set is full. Release the reservations that predate the boot, and search again.
             None if store.release_old_reservations()? => {}
             None => break,
         }

@@ -25,6 +25,8 @@ pub(crate) struct Conf {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The static addresses that the runtime or the user requests, without duplicates.
     pub(crate) requested: Vec<Address>,
+    /// Whether the next search for a free address begins after a requested address. cnm's drivers for podman and Docker
+    /// disable this with the key `KEEP_NEXT_ADDRESS`.
     pub(crate) next_search: NextSearch,
     /// Detects addresses that are in use without a reservation, for example by the host or its router.
     pub(crate) find_holder: FindHolder,

@@ -33,7 +33,8 @@ const VERSION: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 /// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
 
-/// An entry of the hash table: `[key, value]`. The value 0 marks an unused entry.
+/// An entry of the hash table: either `[hash of a container id, address]` or `[address / 128, bitmap]`. An entry whose
+/// second number is 0 is unused.
 type Entry = [u128; 2];
 
 /// The state of the directory, and the host's boot, at the time when an index was written.
@@ -44,6 +45,7 @@ struct Header {
 }
 
 impl Header {
+    /// Whether the index was written during an earlier boot than `boot`.
     fn is_before(&self, boot: &Boot) -> bool {
         boot.is_after(self.boot_id, self.boot_time, self.directory.modified)
     }
@@ -71,6 +73,7 @@ pub(crate) struct Index<'a, F> {
 impl<'a, F: FileSystem> Index<'a, F> {
     /// Makes the index of a directory from the contents of its files.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest: i64) -> Self {
+        // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
         let pages = BTreeMap::new();
         let built = wall_clock();

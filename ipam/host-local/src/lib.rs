@@ -132,6 +132,8 @@ impl Plugin for HostLocal {
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let owner = Owner::new(&request.container_id, &request.ifname);
         let owned = store.owned_by(&owner)?;
+        // `exact` reservations name the container and this interface. `legacy` reservations name only the container, as
+        // the reference plugin wrote them before version 0.7.
         let addresses = if owned.exact.is_empty() { owned.legacy } else { owned.exact };
         addresses.into_iter().for_each(|address| store.release(address, &owner));
         combine(&store.errors)
@@ -191,6 +193,8 @@ impl Plugin for HostLocal {
         let valid: HashSet<(&str, &str)> =
             valid.iter().map(|attachment| (attachment.container_id.trim(), attachment.ifname.as_str())).collect();
         let valid_ids: HashSet<&str> = valid.iter().map(|(id, _)| *id).collect();
+        // Delete half-written files (`Incomplete`), and keep files with unknown content (`Other`), such as an
+        // administrator's note.
         store.retain(&mut |reservation, _| match reservation {
             Reservation::Incomplete => false,
             Reservation::Container { id, ifname: "" } => valid_ids.contains(id),

@@ -59,6 +59,7 @@ impl<F: FileSystem> Store<F> {
                 || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
                     *is_unchanged || (modified > now && !index.find(id).is_empty())
                 });
+            // Keep a file without an interface name: its single word may be an administrator's note.
             !is_earlier || !reservation.has_interface()
         })
     }
@@ -156,6 +157,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
 
     /// Reserves an address. Returns false if it is already reserved.
     pub(crate) fn reserve(&mut self, address: Address, owner: &Owner) -> Result<bool, Error> {
+        // A missing, empty or half-written file parses as `Incomplete`. An unreadable file counts as reserved.
         let is_free =
             |content: Option<String>| Reservation::parse(&content.unwrap_or_default()) == Reservation::Incomplete;
         if !self.store.read(address).is_ok_and(is_free) {

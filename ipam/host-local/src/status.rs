@@ -25,13 +25,15 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
         Some(index) => index,
+        // Build the index, the cache of reserved addresses, in memory from the files. The callback keeps every file.
         None => store.retain(&mut |_, _| true)?.0,
     };
     let is_rebooted =
         || directory.is_some_and(|directory| Index::open_earlier(files, &paths.index, &directory, boot).is_some());
     for set in sets {
         let free = next_free(set, None, *find_holder, |from, to| index.next_free(from, to))?;
-        // A full range is fine if it has reservations from before the boot, because ADD releases them.
+        // A full range is fine if it has reservations from before the boot, because ADD releases them. It has such
+        // reservations if the index file or the oldest reservation predates the boot.
         if free.is_none() && !is_rebooted() && index.oldest >= boot.oldest_file_time() {
             return Err(Error::Exhausted { set: set.to_string() });
         }

@@ -29,8 +29,8 @@ pub(crate) struct Paths {
     pub(crate) directory: PathBuf,
     /// The file for flock(2).
     pub(crate) lock: PathBuf,
-    /// The index file. It is outside of the network's directory, because the reference plugin reads every file in that
-    /// directory.
+    /// The index file, a cache that saves reading all reservations. It is outside of the network's directory, because
+    /// the reference plugin reads every file in that directory.
     pub(crate) index: PathBuf,
     /// The temporary file, which is renamed when it is complete.
     pub(crate) unfinished: PathBuf,

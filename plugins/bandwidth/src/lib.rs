@@ -42,6 +42,8 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
             let limited = limited.clone();
             endpoint.push(Resource::Shaping(Shaping { owner, ports, ingress: *ingress, egress: *egress, limited }));
         }
+        // A qdisc shapes only the packets that a link sends. So the container's outgoing packets, which the host's veth
+        // receives, are redirected through an ifb device. The result lists that device.
         if egress.is_some() {
             let name = owner.ifb_name();
             let mac = owner.ifb_mac().to_string();
@@ -63,6 +65,8 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
             needs.push(KernelFeature::U32);
         }
         let needs = Need::KernelFeatures(needs);
+        // `ForSome`: only containers with limits need the features, so STATUS reports code 51 (limited connectivity)
+        // instead of 50 (not available) if a feature is missing.
         vec![if by_runtime { Need::ForSome(Box::new(needs)) } else { needs }]
     }
 

@@ -98,6 +98,7 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
 /// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
+    // The list names the keys that are accepted without `IgnoreUnknown=1`. It does not limit the keys that can be read.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))

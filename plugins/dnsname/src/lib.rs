@@ -60,6 +60,7 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
             names: self.names.clone(),
             domain: self.domain.clone(),
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
+            // `None` keeps the upstream servers that the first ADD has saved.
             forward: knows_upstream.then(|| upstream.collect()),
             servers,
             internal,
@@ -96,6 +97,8 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
     }
     let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
     if has_host_link && !gateways.is_empty() {
+        // The host is the gateway. Its driver creates policy routing rules for the network only if the network is
+        // internal.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
     // The host is not the gateway, so having no route out of the network is the only sign of an internal network.

@@ -18,7 +18,8 @@ pub(crate) struct AttachedContainer {
 }
 
 impl AttachedContainer {
-    /// Parses `result`, which is `prevResult`. An ingress policy requires an interface on the host.
+    /// Parses `result`, which is `prevResult`. `ingress` is the key `ingressPolicy`; every policy except `open`
+    /// requires an interface on the host.
     pub(crate) fn parse(result: &AddResult, owner: &Owner, ingress: Ingress, host: &dyn Host) -> Result<Self, Error> {
         for (position, ip) in result.ips.iter().enumerate() {
             let Some(index) = ip.interface else { continue };

@@ -12,9 +12,14 @@ const MAX_CHAIN_NAME: usize = 28;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Firewall {
     pub(crate) forwarding_backend: ForwardingBackend,
+    /// `ingressPolicy`: which other containers may reach the network's containers.
     pub(crate) ingress: Ingress,
+    /// `acceptPublishedPorts`: whether published ports are opened in a firewall that drops by default. `None` leaves
+    /// the decision to the host's settings.
     pub(crate) accepts_published: Option<bool>,
+    /// `iptablesAdminChainName`: the chain for the administrator's own rules, which is evaluated first.
     pub(crate) admin_chain: String,
+    /// The key `firewalldZone`.
     pub(crate) zone: String,
 }
 

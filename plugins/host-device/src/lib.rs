@@ -40,6 +40,8 @@ A card with a driver for DPDK stays where it is, and every device with DPDKMode:
             Command::Add | Command::Check | Command::Status => Some(Device::of_request(request)?),
             Command::Del | Command::Gc | Command::Version => None,
         };
+        // For a PCI device, the bound kernel driver shows whether DPDK is used. `DPDKMode` counts only for other
+        // devices.
         let wants_no_interface = request.conf().flag("DPDKMode")?;
         let is_driven_by_program =
             device.as_ref().is_some_and(|device| device.is_driven_by_program().unwrap_or(wants_no_interface));

@@ -46,6 +46,8 @@ reference plugin:
         let command = request.command;
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
+        // The parent is the configured interface, else the interface in prevResult, else the interface with the default
+        // route. STATUS has no sandbox, so it can look up only the host's default route.
         let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),
             (None, Some(previous)) => Some(Parent { name: only_interface(previous)?, netns }),
@@ -79,6 +81,7 @@ reference plugin:
 
     fn network(&self) -> Network {
         let resources: Vec<_> = self.parent.iter().map(|parent| parent.resource(self.mtu)).collect();
+        // `created_as` is set for a parent like `eth0.10`, a VLAN interface that ADD creates if it is missing.
         let creates_vlan = matches!(&resources[..], [SharedResource::Parent { created_as: Some(_), .. }]);
         Network {
             resources,

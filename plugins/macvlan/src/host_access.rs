@@ -42,6 +42,7 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
             continue;
         }
 
+        // Only an internal network may omit `hostAddress`. It has no router, so the host takes the gateway address.
         let address = if wanted.is_empty() {
             leased.iter().find_map(|ip| ip.gateway)
         } else {
@@ -51,8 +52,10 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
         check_address(address, &leased)?;
 
         let address = Address::without_dad(IpNet::from(address));
+        // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(leased.iter().map(|ip| {
+            // The metric is a hash of the attachment, by which DEL finds the route.
             let priority = owner.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };

@@ -66,12 +66,15 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             resources.push(SharedResource::Link(host_access::link(&self.host_link(), self)));
         }
 
+        // ADD may create each of these links, except a parent without `created_as`, which must exist already.
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
             resources,
             lifetime: if creates_links { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
             endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
+            // Name these links even if `hostAccess` and `internal` are off. DEL and GC must find the links and their
+            // routes after the configuration has changed, too.
             access_link: Some(self.host_link()),
             optional_links: vec![self.internal_parent(), self.host_link()],
             ..Network::default()

@@ -48,5 +48,6 @@ pub fn run() -> ExitCode {
         &static_ipam::Static,
         &dhcp::Dhcp,
     ];
+    // `host-local-ipam` is an alias of `host-local`.
     serve_by_name(plugins, &[("host-local-ipam", "host-local")])
 }

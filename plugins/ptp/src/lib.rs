@@ -25,6 +25,7 @@ const SCOPE_HOST: u8 = 254;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ptp {
     mtu: Option<u32>,
+    /// The firewall backend that masquerades the containers' packets. `None` without `ipMasq`.
     masquerade: Option<Backend>,
     ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
@@ -81,6 +82,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
         let host = Interface { name: port.clone(), ..Interface::default() };
         let inner = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![host, inner], ..lease };
+        // The addresses belong to `interfaces[1]`, the container's end of the veth pair.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);

@@ -14,9 +14,11 @@ use model::{Adjustment, Chained, Cleanup, Context, Host, KeptRoutes, Owner, Reso
 /// The plugin `sbr`, with its parsed and validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceRouter {
+    /// The key `table`: the id of the routing table. `None` selects an unused table for each address.
     table: Option<u32>,
     /// The key `gateways`: at most one next hop for each address family.
     gateways: Vec<IpAddr>,
+    /// The interface's routes that stay in the main table (the key `addSourceHints`).
     kept: KeptRoutes,
 }
 

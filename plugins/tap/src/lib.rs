@@ -58,6 +58,7 @@ interface becomes its port), selinuxContext, ipam, dns";
     }
 
     fn network(&self) -> Network {
+        // The kernel lists taps with the link kind `tun`.
         Network { endpoint_links: EndpointLinks::InSandboxes { kind: "tun" }, ..Network::default() }
     }
 

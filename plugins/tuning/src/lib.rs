@@ -52,6 +52,8 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             attributes: *attributes,
             directory: directory.clone(),
         };
+        // An `unreachable` route does not disappear with the interface. Its metric is a hash of the attachment, by
+        // which DEL finds the route.
         let routes = unreachable
             .iter()
             .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });

@@ -39,6 +39,8 @@ Keys:
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
+        // Collect the interface's addresses and routes from prevResult. The kernel deletes routes and IPv6 addresses
+        // when an interface joins a VRF, so they must be restored afterwards.
         let lease = AddResult { ips: addresses_of(&previous, &owner.ifname), ..previous.clone() };
         let mut addresses = Vec::new();
         let mut routes = Vec::new();

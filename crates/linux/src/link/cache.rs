@@ -27,7 +27,7 @@ static CACHE: Mutex<Option<LinkCache>> = Mutex::new(None);
 /// Links that were listed, and have not changed since.
 pub(super) struct LinkCache {
     notifications: Netlink,
-    /// The links of the host, by index.
+    /// The links of the host, by index. `None` if they must be listed again.
     host: Option<BTreeMap<u32, Link>>,
     /// The indexes of host links that have to be looked up again.
     changed: BTreeSet<u32>,
@@ -140,6 +140,7 @@ impl LinkCache {
 
     /// Reads the header of one notification, and invalidates the cached link or namespace that it refers to.
     fn read_notification(&mut self) -> Result<(), Errno> {
+        // The first 12 bytes of the payload contain the link index or the netns ID. The kernel discards the rest.
         let mut bytes = [0; NLMSG_HEADER + 12];
         let mut control = nix::cmsg_space!(i32);
         let mut buffers = [IoSliceMut::new(&mut bytes)];

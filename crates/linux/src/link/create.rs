@@ -30,6 +30,8 @@ struct Creation<'a> {
 impl Creation<'_> {
     fn run(&self, sockets: &mut Sockets) -> Result<CreatedLink, KernelError> {
         let Self { spec, .. } = self;
+        // The request goes to the parent's namespace. That differs from `spec.netns` for a link in the sandbox whose
+        // parent is on the host, such as a macvlan.
         let requested_in = spec.requested_in();
         let attached_to = match spec.attached_to() {
             Some(name) => self.index_of(sockets, requested_in, name)?,

@@ -75,6 +75,7 @@ pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     } else {
         None
     };
+    // Offset 8 of `struct tcmsg` is the handle.
     Some(Qdisc { kind, handle: field(message.payload, 8), bucket, default })
 }
 
@@ -86,6 +87,7 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
     }
     let parameters = options.find(TCA_HTB_PARMS)?;
     let rate = rate(options, parameters, TCA_HTB_RATE64);
+    // Offset 8 of `struct tcmsg` is the handle, and offset 24 of `struct tc_htb_opt` is the buffer.
     Some(HtbClass { minor: minor(field(message.payload, 8)), rate, buffer: field(parameters, 24) })
 }
 
@@ -131,6 +133,7 @@ fn redirect(actions: &[u8]) -> Option<u32> {
     let action = Attributes::inside(Attributes::inside(actions).find(1)?);
     let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
     let mirred = action.find(TCA_ACT_KIND).map(read_text).as_deref() == Some("mirred");
+    // In `struct tc_mirred`, `eaction` is at offset 20, and `ifindex` at offset 24.
     (mirred && field(parameters, 20) == TCA_EGRESS_REDIR).then(|| field(parameters, 24))
 }
 
@@ -138,6 +141,8 @@ fn redirect(actions: &[u8]) -> Option<u32> {
 /// destination of packets.
 fn subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)> {
     let first = keys.first()?.offset;
+    // The first key's offset in the IP header shows which address is matched. `begin` is the offset of that address,
+    // and `words` is its length in 32-bit words.
     let (matched, begin, words) = match (protocol, first) {
         (ETH_P_IP, 12) => (PacketAddress::Source, 12, 1),
         (ETH_P_IP, 16) => (PacketAddress::Destination, 16, 1),
@@ -145,6 +150,7 @@ fn subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)> {
         (ETH_P_IPV6, 24..40) => (PacketAddress::Destination, 24, 4),
         _ => return None,
     };
+    // Join the keys into one mask and one value of 128 bits. An IPv4 address takes the highest 32 bits.
     let mut mask = 0u128;
     let mut value = 0u128;
     for key in keys {
