@@ -35,7 +35,8 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     if !installation.exists() && (root.is_some() || !is_packaged()) {
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
         return Err(Error::config(msg).with_details(
-            "name its directory with --bin-dir. If you have copied the files, or installed 0.1.0, run `cnm install` first",
+            "if cnm is installed in another directory, pass it with --bin-dir. If you copied cnm's files by hand, \
+             or installed version 0.1.0, run `cnm install` first: it records which files to remove",
         ));
     }
     let mut runtime = runtime.batched();

@@ -98,9 +98,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // Search the sandboxes, too: a macvlan or ipvlan has no link on the host. Skip veth, ifb and VXLAN devices. cnm
-    // marks them only on a host, so in another namespace they belong to a nested host, such as a cluster node in a
-    // container.
+    // Rules are not stale while a link's alias or group names their owner. A macvlan or ipvlan has no link on the host,
+    // so search the sandboxes, too. Skip veth, ifb and VXLAN devices there: cnm labels these kinds only in the
+    // namespace in which it runs, so such a label comes from a nested cnm, as on a cluster node in a container.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);

@@ -111,7 +111,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
     let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
-    // Query Docker's API only if the namespace may still exist, because the API does not respond while Docker starts.
+    // A deleted namespace already proves that the holder is stale. Do not ask Docker in that case: it may be restarting
+    // containers during its own start, when its API does not respond yet.
     if Locator::default().netns_state(&holder) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&holder.container_id) {

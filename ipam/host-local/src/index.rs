@@ -125,8 +125,10 @@ impl<'a, F: FileSystem> Index<'a, F> {
         Some((index, header))
     }
 
-    /// Writes the loaded pages, and then the header. The caller must first set the directory's modification time to
-    /// `directory.modified`. That invalidates the old header, so a partly written index is never used.
+    /// Writes the loaded pages, and then the header.
+    ///
+    /// An index is used only if its header has the directory's current modification time. The caller must first set
+    /// that time to `directory.modified`. The old header then no longer matches, so a partly written index is ignored.
     pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,

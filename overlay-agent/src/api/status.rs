@@ -55,8 +55,11 @@ fn listed(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint 
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
-/// Returns the other members, then the hosts that are down. A member without heartbeats is not `alive`. It is `down`
-/// only if it also ignores pings or has no valid cluster key.
+/// Returns the other hosts, with those that are down at the end. A host is in one of three states:
+///
+/// - `alive`: its heartbeats arrive.
+/// - `down`: its heartbeats have stopped, and it ignores pings or has no valid cluster key.
+/// - Neither: its heartbeats have stopped, but it still answers pings.
 fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     let up = members.others().map(|member| Host {
         name: member.record.name.clone(),

@@ -2,6 +2,11 @@
 //!
 //! cnm's links have a mark: a name or alias that identifies the attachment. Other links are recognised by their traces
 //! in the saved result: the interface name, the MAC address and the IP addresses.
+//!
+//! The "saved result" is the output of ADD that the runtime has stored, and the "saved path" is that ADD's `CNI_NETNS`.
+//! The caller tries `find_marked`, `find_unmarked` and `find_hidden` in this order, and falls back to `without_link`.
+//! In the returned [`Endpoint`], `netns` is the path that DEL will get, and [`LinkState::Foreign`] means that the link
+//! is not known to be cnm's.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -77,8 +82,9 @@ impl<'a> Traces<'a> {
     /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
     /// link's sandbox.
     ///
-    /// A different alias counts only if the saved attachment shows a known driver or a veth of cnm. A meta plugin like
-    /// Multus calls cnm with another network name than the runtime has saved, so there the alias always differs.
+    /// Returns false if the runtime may have called a meta plugin like Multus, which is when neither `needs_link` nor
+    /// `had_veth` is set. Multus passes cnm a different network name than the runtime has saved, so even the
+    /// attachment's own link would seem to have another owner.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -87,7 +93,7 @@ impl<'a> Traces<'a> {
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
-    /// Searches for the attachment's link in a namespace to which the saved path does not lead.
+    /// Searches for the attachment's link in a namespace other than the one at the saved path.
     ///
     /// This is needed if the container has moved its link, or if the saved path is deleted or exists only in the
     /// runtime's mount namespace.
@@ -126,6 +132,7 @@ impl<'a> Traces<'a> {
         };
 
         // If an unrelated link has the interface's name, DEL must not get the path, because it would delete that link.
+        // A path in `/proc` is then taken to belong to a reused PID, so the container's namespace counts as deleted.
         let is_ifname_reused = saved.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
             endpoint.forget_netns();

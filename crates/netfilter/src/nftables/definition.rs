@@ -1,14 +1,14 @@
-//! The types with which a firewall feature describes its part of cnm's tables. There is a module for each feature;
-//! `ruleset` creates, compares and deletes what they describe.
+//! Types that describe the contents of cnm's nftables tables. Each firewall feature, such as masquerading, declares its
+//! sets and chains with them. The module `ruleset` creates, compares and deletes these objects in the kernel.
 //!
-//! - A [`Base`] has the sets of a feature and the chains that the kernel calls. They look packets up in the sets.
-//! - A [`SharedChain`] has the rules for one bridge or subnet, and elements by which packets find it. Each network that
-//!   uses the chain has an element in [`CHAIN_OWNERS`] that jumps to it. The kernel refuses to delete a chain with
-//!   owners.
-//! - Other elements belong to one endpoint. Their comment begins with its [`OwnerTag`].
+//! - A [`Base`] has a feature's sets, maps and base chains. The base chains look each packet up in the sets and maps.
+//! - A [`SharedChain`] has the rules for one bridge or subnet. Elements in the base's maps send packets to it.
+//! - The map [`CHAIN_OWNERS`] acts as a reference count, and sees no packets. Each network that needs a shared chain
+//!   adds an element that refers to the chain. The kernel refuses to delete the chain while such an element exists.
+//! - Any other set element belongs to one endpoint, and its comment begins with the endpoint's [`OwnerTag`].
 //!
-//! Rules belong to networks wherever possible, so that most DELs delete nothing. After a deletion, closing the socket
-//! takes 10 to 20 ms, because the kernel waits for an RCU grace period.
+//! Deleting is slow: closing the netlink socket afterwards takes 10 to 20 ms, because the kernel waits for an RCU grace
+//! period. So rules belong to networks rather than endpoints wherever possible, and most DELs delete nothing.
 //!
 //! A change of a name, a set or a rule needs a new [`VERSION`].
 
