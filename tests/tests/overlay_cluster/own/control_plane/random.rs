@@ -2,26 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cnm_tests::Conf;
 use cnm_tests::cluster::{Agents, Cluster, Overlay, Plan};
+use cnm_tests::{Conf, Random};
 
 use super::Container;
 
 const HOSTS: usize = 5;
 const NETWORKS: u32 = 3;
 const STEPS: usize = 40;
-
-/// Random numbers from a seed (xorshift), so that a failed sequence can be repeated.
-pub(super) struct Random(pub(super) u64);
-
-impl Random {
-    pub(super) fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 % limit as u64).expect("below the limit")
-    }
-}
 
 /// Returns the configuration of a network, the same on all hosts.
 fn conf(network: u32) -> Conf {

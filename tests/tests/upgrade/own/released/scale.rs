@@ -4,22 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cnm_tests::cluster::{AGENT_KEY, Agents, Cluster, Family, MOST_HOSTS, Overlay, Plan};
-use cnm_tests::{AddResult, Conf, Plugins, Sandbox};
+use cnm_tests::{AddResult, Conf, Plugins, Random, Sandbox};
 use serde_json::json;
 
 const STEPS: usize = 120;
-
-/// Random numbers from a seed (xorshift), so that a failed sequence can be repeated.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 % limit as u64).expect("below the limit")
-    }
-}
 
 /// Joins, deletions, kills, partitions, changes of addresses, and upgrades. Set `OVERLAY_SEED` to the seed of another
 /// sequence.

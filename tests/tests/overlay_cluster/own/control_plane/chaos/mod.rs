@@ -7,7 +7,8 @@ mod checks;
 mod steps;
 mod world;
 
-use super::random::Random;
+use cnm_tests::Random;
+
 use world::World;
 
 const STEPS: usize = 40;

@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cnm_tests::eventually;
+use cnm_tests::{Random, eventually};
 use nix::sys::signal::Signal;
 
 use super::world::{Endpoints, INGRESS_PORTS, NETWORKS, Network, System, World};
-use crate::own::control_plane::random::Random;
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
