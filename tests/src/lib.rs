@@ -33,6 +33,7 @@ mod random;
 mod services;
 mod state;
 mod topology;
+pub mod trace;
 
 pub use calls::call::{Call, RunningCall};
 pub use calls::chain::{Attachment, Chain};

@@ -20,3 +20,4 @@ mod repair;
 mod scripts;
 mod status;
 mod test_host;
+mod trace;

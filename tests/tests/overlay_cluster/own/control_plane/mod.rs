@@ -16,6 +16,7 @@ mod released;
 mod scale;
 mod soak;
 mod status;
+mod trace;
 
 use std::net::IpAddr;
 use std::panic::resume_unwind;

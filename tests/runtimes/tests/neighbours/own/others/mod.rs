@@ -6,3 +6,4 @@ mod firewalls;
 mod kubernetes;
 mod resolvers;
 mod settings;
+mod trace;

@@ -1,0 +1,77 @@
+//! The arguments of `cnm trace`, and what it prints for people.
+
+use cnm_tests::Host;
+use cnm_tests::trace::site::{INBOUND, OUTBOUND, PEER, PEER6};
+
+use super::{bridge_site, nft};
+
+#[track_caller]
+fn assert_contains_in_order(text: &str, parts: &[&str]) {
+    let mut rest = text;
+    for part in parts {
+        (_, rest) = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or misplaced in:\n{text}"));
+    }
+}
+
+#[test]
+fn the_steps_and_the_verdict_are_printed() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    for arguments in [OUTBOUND, PEER, PEER6] {
+        site.assert_works(arguments);
+    }
+    for (arguments, steps) in [
+        (OUTBOUND, ["sent by client", "routed on the host", "masqueraded as 198.51.100.1"]),
+        ("client server:80", ["resolves server", "bridged by web0", "delivered to server"]),
+        ("-6 /run/netns/client server", ["fd00:80::2 → fd00:80::3/icmp", "server replies", "delivered to client"]),
+        ("198.51.100.2 host:8080", ["arrives at uplink", "published port: redirected to server", "would leave by"]),
+    ] {
+        let text = site.shell.run(&format!("cnm trace {arguments}"));
+        assert_contains_in_order(&text, &[&steps[..], &["REACHED"]].concat());
+    }
+
+    site.shell.run(&nft("ip", "forward", "meta mark set 5; tcp dport 80 drop"));
+    let text = site.shell.try_run(&format!("cnm trace {INBOUND}")).text();
+    assert!(text.contains("DROPPED by") && !text.contains("mark set"), "{text}");
+    let text = site.shell.try_run(&format!("cnm trace --verbose {INBOUND}")).text();
+    assert_contains_in_order(&text, &["mark set", "DROPPED by", "tcp dport 80 drop"]);
+    assert_contains_in_order(&site.shell.run("cnm status"), &["198.51.100.1:8080/tcp", "closed", "tcp dport 80 drop"]);
+}
+
+#[test]
+fn a_container_whose_name_does_not_resolve_is_traced_by_its_address() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    site.assert_works(PEER);
+    host.write_file("/etc/netns/client/resolv.conf", "nameserver 10.80.0.3\n");
+    let text = site.shell.run("cnm trace client server:80");
+    assert_contains_in_order(&text, &["client cannot resolve server", "using the address", "delivered to server"]);
+}
+
+#[test]
+fn mistakes_are_explained() {
+    let host = Host::new();
+    let site = bridge_site(&host);
+    for (arguments, message) in [
+        ("client", "required"),
+        ("nobody server:80", "no container nobody"),
+        ("/run/netns/nobody server", "cannot open the network namespace"),
+        ("host shop/nobody:80", "no pod shop/nobody"),
+        ("client server:http", "not a port"),
+        ("client server:65536", "not a port"),
+        ("client server/udp", "needs a port"),
+        ("client http://server", "instead of a URL"),
+        ("client server:80 --size 1000", "does not apply to TCP"),
+        ("client server -4 -6", "cannot be used with"),
+        ("client 10.80.0.3 -6", "family"),
+        ("198.51.100.2 fd00:80::3", "family"),
+        ("client 224.0.0.1", "unicast"),
+        ("198.51.100.2 198.51.100.3:80", "is on this host"),
+        ("client server --interface uplink", "for packets from elsewhere"),
+        ("198.51.100.2 host:8080 --interface eth9", "no interface eth9"),
+    ] {
+        let output = site.shell.try_run(&format!("cnm trace {arguments}"));
+        assert!(!output.status.success() && output.text().is_empty(), "{arguments}: {}", output.text());
+        assert!(output.error_text().contains(message), "{arguments}: {}", output.error_text());
+    }
+}

@@ -1,0 +1,108 @@
+//! The outages of `cnm trace` that need two hosts: the client is on the first host, and the server on the second.
+
+use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
+use cnm_tests::trace::Probe::{Out4, Tcp4, Udp4};
+use cnm_tests::trace::{Connection, Outage, Shell};
+use cnm_tests::{Sandbox, eventually};
+
+use super::ingress::PORT;
+use super::ingress::faults::{port_of, start};
+
+/// An overlay on two hosts.
+struct Hosts<'a> {
+    first: Shell<'a>,
+    second: Shell<'a>,
+    server: &'a Sandbox,
+    /// From a container on the first host to the server.
+    overlay: Connection<'a>,
+    /// From outside through the first host's ingress port to the server.
+    ingress: Connection<'a>,
+}
+
+/// Creates the hosts, checks that both connections work, and runs `test`.
+fn with_hosts(test: impl FnOnce(&Hosts<'_>)) {
+    let cluster = Cluster::build(Plan::hosts(2).switched());
+    let _agents = Agents::start(&cluster);
+    for host in cluster.hosts() {
+        host.cnm("network create -d overlay -o ingress -o vni=94 --subnet 10.94.0.0/16 shop");
+    }
+    let (_client_listener, client) = start(cluster.host(1), "client", []);
+    let (_listener, server) = start(cluster.host(2), "server", [PORT]);
+
+    let outside = cluster.outside_address(Family::V4);
+    let hosts = Hosts {
+        first: Shell::new(cluster.host(1)),
+        second: Shell::new(cluster.host(2)),
+        server: &server,
+        overlay: Connection::new(&client, &format!("client {}:80", server.addresses("eth0")[0].address.addr())),
+        ingress: Connection::new(cluster.outside(), &format!("{outside} {}", port_of(cluster.host(1)))),
+    };
+    for connection in [&hosts.overlay, &hosts.ingress] {
+        let report = connection.assert_works(&hosts.first);
+        assert!(report["steps"].to_string().contains("in a VXLAN tunnel"), "{report}");
+    }
+    test(&hosts);
+}
+
+impl Hosts<'_> {
+    /// Checks that the trace ends at the first host's uplink, and that the printed command finds the `outage`.
+    #[track_caller]
+    fn assert_continues(&self, connection: &Connection<'_>, outage: &Outage) {
+        let report = Outage::default().cause("unknown", &["nothing returns"]).assert_traced(&self.first, connection);
+        assert_eq!(report["continue"]["host"], self.second.host.label(), "{report}");
+        outage.assert_named_in(&self.second.trace(report["continue"]["command"].as_str().expect("a command")));
+    }
+
+    #[track_caller]
+    fn assert_status_names_the_vxlan_port(&self) {
+        eventually("cnm status reports the VXLAN port", || {
+            let status = self.first.status();
+            let is_reported = !status.is_success && status.problems.to_string().contains("4789");
+            if is_reported { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
+}
+
+#[test]
+fn the_first_host_closes_the_vxlan_port() {
+    with_hosts(|hosts| {
+        hosts.first.run("iptables -I OUTPUT -p udp --dport 4789 -j DROP");
+        let outage = Outage::default().cause("firewall", &["-A OUTPUT", "--dport 4789"]);
+        outage.assert_traced(&hosts.first, &hosts.overlay);
+
+        hosts.first.run("iptables -D OUTPUT 1; iptables -I INPUT -p udp --dport 4789 -j DROP");
+        let outage = Outage::default().reply_cause("firewall", &["-A INPUT", "--dport 4789"]);
+        outage.assert_traced(&hosts.first, &hosts.overlay);
+        hosts.assert_status_names_the_vxlan_port();
+    });
+}
+
+#[test]
+fn the_second_host_closes_the_vxlan_port() {
+    with_hosts(|hosts| {
+        hosts.second.run("iptables -I INPUT -p udp --dport 4789 -j DROP");
+        hosts.assert_continues(&hosts.overlay, &Outage::default().cause("firewall", &["-A INPUT", "--dport 4789"]));
+        hosts.assert_status_names_the_vxlan_port();
+    });
+}
+
+#[test]
+fn the_server_on_the_second_host_drops() {
+    with_hosts(|hosts| {
+        hosts.server.run("iptables -A INPUT -p tcp --dport 80 -j DROP");
+        let outage = Outage::default().cause("firewall", &["in server", "--dport 80"]);
+        hosts.assert_continues(&hosts.ingress, &outage);
+        hosts.assert_continues(&hosts.overlay, &outage);
+    });
+}
+
+#[test]
+fn the_first_host_closes_the_ingress_port() {
+    with_hosts(|hosts| {
+        hosts.first.run("iptables -t raw -A PREROUTING -p tcp --dport 8080 -j DROP");
+        Outage::default().cause("firewall", &["--dport 8080"]).assert_traced(&hosts.first, &hosts.ingress);
+        let status = hosts.first.status();
+        assert_eq!(status.probes_in_state("closed"), [Tcp4], "{status}");
+        assert_eq!(status.probes_in_state("open"), [Out4, Udp4], "{status}");
+    });
+}
