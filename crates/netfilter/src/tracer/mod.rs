@@ -15,6 +15,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use model::KernelError;
 use model::errno::{EINVAL, EOPNOTSUPP};
 use netlink::Netlink;
+use nix::sys::socket::{setsockopt, sockopt};
 
 pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
 pub use self::rule_text::RulePrinter;
@@ -25,6 +26,8 @@ use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER,
 pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
+/// The limit of the queue of events. Each tracer also gets the events of all other tracers' packets and chains.
+const EVENT_QUEUE_BYTES: usize = 64 << 20;
 /// The priority of the tracer's first chain in each hook. It is not `i32::MIN`, because `br_netfilter` uses that value.
 const FIRST_PRIORITY: i32 = i32::MIN + 1;
 /// The priority of the tracer's last chain in each hook. It runs just before conntrack confirms a new connection, which
@@ -87,6 +90,8 @@ impl Tracer {
         let events = Netlink::open(netlink::NETFILTER)
             .and_then(|mut socket| socket.join(NFNLGRP_NFTRACE).map(|()| socket))
             .map_err(|error| KernelError::io("subscribe to the kernel's packet trace", &error))?;
+        // Ignore EPERM in a user namespace: the default size is enough for a single trace.
+        let _ = setsockopt(events.socket(), sockopt::RcvBufForce, &EVENT_QUEUE_BYTES);
         let (nft, _) = Nft::open(&[])?;
         let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
 
