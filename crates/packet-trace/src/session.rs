@@ -41,9 +41,7 @@ impl<'a> Session<'a> {
         {
             self.blind.push(format!("the inside of bridges: {error}"));
         }
-        // Leave out the veths of containers, because a host may have thousands.
-        let links = namespace.links.values().filter(|link| !model::is_endpoint_group(link.group));
-        let devices = Vec::from_iter(links.map(|link| link.name.clone()));
+        let devices = Vec::from_iter(namespace.links.values().map(|link| link.name.clone()));
         if let Err(error) = tracer.watch_ingress(&devices) {
             self.blind.push(format!("the ingress hook of devices: {error}"));
         }

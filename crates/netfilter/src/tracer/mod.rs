@@ -109,16 +109,20 @@ impl Tracer {
         self.add_checkpoints(TableFamily::Bridge)
     }
 
-    /// Also traces the ingress hook of these devices. Does nothing unless a table of the family `netdev` has chains.
+    /// Also traces the ingress hook of those `devices` for which another program has a chain.
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
-        if self.nft.chains(None)?.iter().all(|chain| chain.family != TableFamily::Netdev.number()) {
+        let chains = self.nft.chains(None)?;
+        let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
+        let prefixes = Vec::from_iter(foreign_chains.flat_map(|chain| &chain.devices));
+        let mut devices = devices.to_vec();
+        devices.retain(|device| prefixes.iter().any(|prefix| device.starts_with(*prefix)));
+        if devices.is_empty() {
             return Ok(());
         }
 
         let (table, mut steps) = self.plan_table(TableFamily::Netdev);
-        for (number, device) in devices.iter().enumerate() {
+        for (number, device) in devices.into_iter().enumerate() {
             let name = format!("{}-{number}", chain_name(HookPoint::Prerouting, Position::First));
-            let device = device.clone();
             steps.push(Step::AddIngressChain { table, name: name.clone(), device, priority: FIRST_PRIORITY });
             steps.extend(self.plan_rules(table, &name, HookPoint::Prerouting, Position::First));
         }

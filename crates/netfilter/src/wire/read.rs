@@ -17,6 +17,8 @@ pub(crate) struct ListedChain {
     pub(crate) family: u8,
     /// The type (`filter`, `nat`, …) and the hook number (`NF_INET_*`) of a base chain.
     pub(crate) hook: Option<(String, u32)>,
+    /// The devices of an ingress or egress hook. A wildcard is listed as its prefix.
+    pub(crate) devices: Vec<String>,
     pub(crate) state: ChainState,
 }
 
@@ -92,8 +94,13 @@ pub(super) fn chain(message: &Message<'_>) -> Option<ListedChain> {
         name: attributes.find(NFTA_CHAIN_NAME).map(read_text)?,
         family: message.payload.first().copied().unwrap_or_default(),
         hook,
+        devices: attributes.find(NFTA_CHAIN_HOOK).map(Attributes::inside).map(hook_devices).unwrap_or_default(),
         state: chain_state(message),
     })
+}
+
+fn hook_devices(hook: Attributes<'_>) -> Vec<String> {
+    Attributes::inside(hook.find(NFTA_HOOK_DEVS).unwrap_or_default()).map(|(_, name)| read_text(name)).collect()
 }
 
 /// Reads `NFTA_CHAIN_USE` and `NFTA_CHAIN_POLICY`.
