@@ -114,6 +114,10 @@ impl Client<'_> {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
         })?;
+        if let Some(arrival) = &self.arrival {
+            session.stop_answers_at(arrival.namespace, arrival.link);
+        }
+
         // A local send also fails if the tracer has stopped the packet. Then all events are already queued.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
@@ -173,6 +177,9 @@ impl Client<'_> {
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
             session.watch(namespace, &|signature| arrival.map_or(Stop::Never, |at| at.stop_for(signature)))?;
+        }
+        if let Some(arrival) = &self.arrival {
+            session.stop_answers_at(arrival.namespace, arrival.link);
         }
         Ok(session)
     }

@@ -160,6 +160,7 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         self.session.clear();
+        self.session.stop_answers_at(self.host, arrival.link);
         match arrival.macs {
             Some((from, to)) => self.injector.inject_frame(arrival.link, &Injector::frame(from, to, packet))?,
             None => self.injector.inject(arrival.link, packet)?,

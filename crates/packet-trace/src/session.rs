@@ -4,6 +4,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use cni::Error;
+use model::Link;
 use netfilter::tracer::{Event, HookPoint, Pattern, Stop, Tracer};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -47,6 +48,14 @@ impl<'a> Session<'a> {
         }
         self.traced.push(TracedNamespace { namespace, tracer, events: Vec::new() });
         Ok(())
+    }
+
+    /// Keeps the answers of `reject` rules from leaving by the link at which a probe is injected.
+    pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
+        if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
+            // Ignore a kernel without the egress hook. The receiver has no such connection, and discards the answer.
+            let _ = traced.tracer.stop_at_egress(&link.name);
+        }
     }
 
     /// Collects events until `is_done` returns true, but at most for `timeout`. Returns the last result of `is_done`.

@@ -20,6 +20,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 pub use self::event::{Action, Checkpoint, Event, Headers, Layer, MatchedRule, Position};
 pub use self::rule_text::RulePrinter;
 pub use crate::wire::HookPoint;
+use crate::wire::attributes::{NF_NETDEV_EGRESS, NF_NETDEV_INGRESS};
 use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER, Table, TableFamily, Verdict};
 
 /// The beginning of the names of all tracers' tables. A random number follows.
@@ -48,6 +49,24 @@ pub struct Pattern {
     pub destination: Option<IpAddr>,
     /// Where the tracer drops the packet.
     pub stop: Stop,
+}
+
+impl Pattern {
+    /// Returns a rule without a verdict that matches the packets. `None` if the family does not look for them.
+    fn to_rule(&self, family: TableFamily) -> Option<Rule> {
+        let mut rule = Rule::default().l4proto(self.protocol);
+        if let Some(destination) = self.destination {
+            if family != TableFamily::Inet {
+                return None;
+            }
+            rule = rule.daddr(destination.into());
+        }
+        for (offset, bytes) in &self.fields {
+            let field = Selector::Payload { base: TRANSPORT_HEADER, offset: *offset, length: bytes.len() as u32 };
+            rule = rule.is(field, bytes.clone());
+        }
+        Some(rule)
+    }
 }
 
 /// Where a tracer drops a packet that has passed all other chains.
@@ -82,6 +101,8 @@ pub struct Tracer {
     patterns: Vec<Pattern>,
     /// The index of the matching pattern for each of the kernel's trace ids.
     pattern_by_id: HashMap<u32, usize>,
+    /// The devices that have a chain of [`Tracer::stop_at_egress`].
+    egress_devices: Vec<String>,
 }
 
 impl Tracer {
@@ -95,7 +116,8 @@ impl Tracer {
         let (nft, _) = Nft::open(&[])?;
         let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
 
-        let mut tracer = Self { nft, events, table_name, patterns, pattern_by_id: HashMap::new() };
+        let mut tracer =
+            Self { nft, events, table_name, patterns, pattern_by_id: HashMap::new(), egress_devices: Vec::new() };
         match tracer.add_checkpoints(TableFamily::Inet) {
             Err(error) if matches!(error.errno, EINVAL | EOPNOTSUPP) => {
                 Err(KernelError::new("trace packets", error.errno, "tracing needs Linux 5.12 or later, with nftables"))
@@ -123,10 +145,48 @@ impl Tracer {
         let (table, mut steps) = self.plan_table(TableFamily::Netdev);
         for (number, device) in devices.into_iter().enumerate() {
             let name = format!("{}-{number}", chain_name(HookPoint::Prerouting, Position::First));
-            steps.push(Step::AddIngressChain { table, name: name.clone(), device, priority: FIRST_PRIORITY });
+            steps.push(Step::AddDeviceChain {
+                table,
+                name: name.clone(),
+                device,
+                hook_number: NF_NETDEV_INGRESS,
+                priority: FIRST_PRIORITY,
+            });
             steps.extend(self.plan_rules(table, &name, HookPoint::Prerouting, Position::First));
         }
         self.nft.commit(&steps)
+    }
+
+    /// Drops the packets that must not leave in the egress hook of a device, too. Fails before Linux 5.16.
+    ///
+    /// With `br_netfilter` and in the family `netdev`, `reject` sends its answer directly to the input device, so the
+    /// answer passes no checkpoint.
+    pub fn stop_at_egress(&mut self, device: &str) -> Result<(), KernelError> {
+        if self.egress_devices.iter().any(|known| known == device) {
+            return Ok(());
+        }
+        let table = Table::read(TableFamily::Netdev, format!("{}-egress", self.table_name));
+        let mut steps = Vec::new();
+        if self.egress_devices.is_empty() {
+            steps.push(Step::AddOwnedTable(table));
+        }
+
+        let chain = format!("egress-{}", self.egress_devices.len());
+        steps.push(Step::AddDeviceChain {
+            table,
+            name: chain.clone(),
+            device: device.to_owned(),
+            hook_number: NF_NETDEV_EGRESS,
+            priority: LAST_PRIORITY,
+        });
+        for pattern in &self.patterns {
+            let Some(rule) = pattern.to_rule(table.family) else { continue };
+            let verdict = if pattern.stop == Stop::Never { Verdict::Accept } else { Verdict::Drop };
+            steps.push(Step::AddRule(table, chain.clone(), rule.verdict(verdict)));
+        }
+        self.nft.commit(&steps)?;
+        self.egress_devices.push(device.to_owned());
+        Ok(())
     }
 
     /// Returns the pending events without blocking, each with the index of its packet's pattern.
@@ -173,18 +233,7 @@ impl Tracer {
     fn plan_rules(&self, table: Table, chain: &str, hook: HookPoint, position: Position) -> Vec<Step> {
         let mut steps = Vec::new();
         for (index, pattern) in self.patterns.iter().enumerate() {
-            let mut rule = Rule::default().l4proto(pattern.protocol);
-            if let Some(destination) = pattern.destination {
-                if table.family != TableFamily::Inet {
-                    continue;
-                }
-                rule = rule.daddr(destination.into());
-            }
-            for (offset, bytes) in &pattern.fields {
-                let field = Selector::Payload { base: TRANSPORT_HEADER, offset: *offset, length: bytes.len() as u32 };
-                rule = rule.is(field, bytes.clone());
-            }
-
+            let Some(mut rule) = pattern.to_rule(table.family) else { continue };
             let is_stopped = position == Position::Last && pattern.stop.applies_to(table.family, hook);
             let target = if is_stopped { format!("stop-{index}") } else { format!("pass-{index}") };
             rule = rule.then([Expression::Immediate(vec![1]), Expression::SetTrace]).verdict(Verdict::Goto(target));

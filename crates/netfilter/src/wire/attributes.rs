@@ -2,6 +2,8 @@
 //! serves for `NFTA_MATCH_*`, which has the same numbers.
 
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
+pub(crate) const NF_NETDEV_INGRESS: u32 = 0;
+pub(crate) const NF_NETDEV_EGRESS: u32 = 1;
 pub(crate) const NFTA_HOOK_HOOKNUM: u16 = 1;
 pub(crate) const NFTA_HOOK_PRIORITY: u16 = 2;
 pub(crate) const NFTA_HOOK_DEV: u16 = 3;

@@ -28,8 +28,8 @@ pub(crate) enum Step {
     FlushSet(Table, String),
     /// Creates a chain, which is a base chain if it has a hook. Fails if the chain exists.
     AddChain(Table, String, Option<Hook>),
-    /// Creates a base chain in the ingress hook of a device. The table must have the family `netdev`.
-    AddIngressChain { table: Table, name: String, device: String, priority: i32 },
+    /// Creates a base chain in a hook (`NF_NETDEV_*`) of a device. The table must have the family `netdev`.
+    AddDeviceChain { table: Table, name: String, device: String, hook_number: u32, priority: i32 },
     /// Creates a chain without a hook. Succeeds if the chain exists.
     EnsureChain(Table, String),
     /// Adds a rule at the end of a chain.
@@ -59,7 +59,7 @@ impl Step {
             Self::DeleteTable(table) => (MessageType::DelTable, 0, *table),
             Self::AddSet(set) => (MessageType::NewSet, flags::CREATE, set.table),
             Self::DeleteSet(table, _) => (MessageType::DelSet, 0, *table),
-            Self::AddChain(table, ..) | Self::AddIngressChain { table, .. } => (MessageType::NewChain, NEW, *table),
+            Self::AddChain(table, ..) | Self::AddDeviceChain { table, .. } => (MessageType::NewChain, NEW, *table),
             Self::EnsureChain(table, _) => (MessageType::NewChain, flags::CREATE, *table),
             Self::DeleteChain(table, _) => (MessageType::DelChain, 0, *table),
             Self::AddRule(table, ..) | Self::AddRuleAfter(table, ..) => {
@@ -76,11 +76,10 @@ impl Step {
             Self::AddTable(_, "") | Self::DeleteTable(_) => {}
             Self::AddTable(_, comment) => batch.attribute(NFTA_TABLE_USERDATA, &comment_data(comment)),
             Self::AddOwnedTable(_) => batch.be32(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER),
-            Self::AddIngressChain { name, device, priority, .. } => {
-                const NF_NETDEV_INGRESS: u32 = 0;
+            Self::AddDeviceChain { name, device, hook_number, priority, .. } => {
                 batch.text(NFTA_CHAIN_NAME, name);
                 batch.nest(NFTA_CHAIN_HOOK, |hook| {
-                    hook.be32(NFTA_HOOK_HOOKNUM, NF_NETDEV_INGRESS);
+                    hook.be32(NFTA_HOOK_HOOKNUM, *hook_number);
                     hook.be32(NFTA_HOOK_PRIORITY, priority.cast_unsigned());
                     hook.text(NFTA_HOOK_DEV, device);
                 });
@@ -123,7 +122,7 @@ impl Step {
             Self::DeleteSet(table, name) => format!("delete set {name} of {table}"),
             Self::FlushSet(table, name) => format!("delete the elements of set {name} of {table}"),
             Self::AddChain(table, name, _)
-            | Self::AddIngressChain { table, name, .. }
+            | Self::AddDeviceChain { table, name, .. }
             | Self::EnsureChain(table, name) => {
                 format!("create chain {name} of {table}")
             }
