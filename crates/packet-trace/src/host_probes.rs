@@ -13,7 +13,7 @@ use crate::diagnosis::Diagnosis;
 use crate::namespace::Namespace;
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, Role, random, random_port};
-use crate::report::Cause;
+use crate::report::{Cause, CauseKind};
 use crate::sender::find_uplink;
 use crate::session::Session;
 use crate::steps::describe_redirection;
@@ -48,6 +48,8 @@ pub enum Observation {
         destination: SocketAddr,
         /// Says who has changed the destination.
         redirection: Option<String>,
+        /// The index of the output link, or 0 if the packet is for the host.
+        output: u32,
     },
     /// The packet or its reply did not get through.
     Lost(Cause),
@@ -134,8 +136,21 @@ impl<'a> HostProbes<'a> {
         let path = self.inject(&arrival, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
         Ok(match self.observe(link, probe, &path)? {
             Observation::Lost(cause) => Some(Cause { is_for_reply: true, ..cause }),
+            Observation::Passed { output, .. } if self.leads_away(output, request.link) => {
+                let text = format!("the host routes it to {}, away from the container", self.host.link_name(output));
+                Some(Cause { is_for_reply: true, ..Cause::new(CauseKind::Routing, text) })
+            }
             Observation::Passed { .. } => None,
         })
+    }
+
+    /// Whether the link with the index `output` is neither `link`, nor its bridge, nor another port of that bridge.
+    fn leads_away(&self, output: u32, link: &Link) -> bool {
+        let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
+        self.host
+            .links
+            .get(&output)
+            .is_some_and(|output| output.index != link.master && segment(output) != segment(link))
     }
 
     fn next_probe(&mut self, request: &HostProbe<'_>) -> Probe {
@@ -182,7 +197,7 @@ impl<'a> HostProbes<'a> {
             let destination = last.checkpoint.headers.destination;
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);
             let redirection = before_nat.map(|hop| describe_redirection(hop, &destination.to_string())).transpose()?;
-            return Ok(Observation::Passed { destination, redirection });
+            return Ok(Observation::Passed { destination, redirection, output: last.checkpoint.output });
         }
 
         let diagnosis = Diagnosis {

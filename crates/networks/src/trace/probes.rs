@@ -15,7 +15,7 @@ use packet_trace::{Cause, CauseKind, HostProbe, HostProbes, Namespace, Observati
 use serde::Serialize;
 
 use super::cut_off::{self, CutOff};
-use super::routed::{RoutedAddress, routed_addresses};
+use super::routed::{RoutedAddress, examine_output, routed_addresses};
 use super::stranger::{StrangerRole, doubt_bogon_filter, find_stranger};
 use crate::default_drop::forwarded_ports;
 use crate::properties::{forwarding_device, is_internal};
@@ -230,7 +230,10 @@ impl<'a> Prober<'a> {
                 || attachments.iter().flat_map(Attachment::ips).any(|other| other == address)
         };
         let cause = match self.sender()?.probe_inbound(protocol, stranger, published)? {
-            Observation::Passed { destination, .. } if is_container(destination.ip()) => None,
+            Observation::Passed { destination, output, .. } if is_container(destination.ip()) => {
+                let server = attachments.iter().find(|one| one.ips().any(|address| address == destination.ip()));
+                server.and_then(|server| examine_output(self.host, server, output))
+            }
             Observation::Passed { redirection, .. } => Some(Cause::new(
                 CauseKind::Firewall,
                 redirection.unwrap_or("no rule redirects it to the container".into()),

@@ -9,7 +9,7 @@ use libcni::endpoint::recorded_veths;
 use libcni::plugin_chain::parse_result;
 use model::interface::is_default_route;
 use model::{Family, Link};
-use packet_trace::Namespace;
+use packet_trace::{Cause, CauseKind, Namespace};
 
 /// An address of a container whose gateway is the host.
 pub(crate) struct RoutedAddress<'a> {
@@ -27,8 +27,7 @@ pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment)
     let Some(Ok(result)) = attachment.result.as_ref().map(|result| parse_result(result, Version::V1_0_0)) else {
         return Vec::new();
     };
-    let names = Vec::from_iter(recorded_veths(attachment));
-    let Some(veth) = host.links.values().find(|link| names.contains(&link.name.as_str())) else { return Vec::new() };
+    let Some(veth) = find_veth(host, attachment) else { return Vec::new() };
 
     let routed = result.ips.iter().filter_map(|ip| {
         let holders = host.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
@@ -39,6 +38,26 @@ pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment)
         Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, veth, device, has_default_route })
     });
     routed.collect()
+}
+
+/// Returns why a packet that the host sends to the link with the index `output` cannot reach a container.
+pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: u32) -> Option<Cause> {
+    let veth = find_veth(host, attachment)?;
+    let output = host.links.get(&output)?;
+    if !veth.up {
+        return Some(Cause::new(CauseKind::Link, format!("the link {} on the host is down", veth.name)));
+    }
+    let is_flooded = veth.master != 0 && output.master == veth.master;
+    if is_flooded || is_on_same_segment(host, output, veth) {
+        return None;
+    }
+    let text = format!("the host routes it to {}, which does not lead to the container", output.name);
+    Some(Cause::new(CauseKind::Routing, text))
+}
+
+fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Link> {
+    let names = Vec::from_iter(recorded_veths(attachment));
+    host.links.values().find(|link| names.contains(&link.name.as_str()))
 }
 
 /// Whether `link` is a container's host-side `veth`, the bridge of that veth, or the peer of another port of that

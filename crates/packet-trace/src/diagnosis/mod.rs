@@ -137,7 +137,9 @@ impl<'a> Diagnosis<'a> {
         if let Some(link) = self.arrival {
             let text =
                 format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
-            return Ok(find_link_fault(self.origin, link, 0).unwrap_or(Cause::new(CauseKind::Unknown, text)));
+            let links = [Some(link), self.origin.links.get(&link.master)];
+            let fault = links.into_iter().flatten().find_map(|link| find_link_fault(self.origin, link, 0));
+            return Ok(fault.unwrap_or(Cause::new(CauseKind::Unknown, text)));
         }
 
         let packet =
