@@ -100,14 +100,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
 
 /// Formats a table of the connections that were probed with a test packet, and the lines `not probed:`.
 fn probes_text(probes: &Probes, style: Style) -> String {
-    let mut rows = Vec::new();
-    for connection in &probes.outbound {
-        rows.push(probe_row(format!("{} → outside", connection.from), connection));
-    }
-    for connection in &probes.ports {
-        rows.push(probe_row(format!("outside → {}/{}", connection.to, connection.protocol), connection));
-    }
-
+    let rows = Vec::from_iter(probes.outbound.iter().chain(&probes.ports).map(probe_row));
     let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
     for subject in &probes.not_probed {
         text += &format!("{} {}\n", style.dim("not probed:"), escape_control_characters(subject));
@@ -115,9 +108,9 @@ fn probes_text(probes: &Probes, style: Style) -> String {
     text
 }
 
-fn probe_row(label: String, ProbedConnection { network, state, cause, .. }: &ProbedConnection) -> [String; 3] {
+fn probe_row(ProbedConnection { network, from, to, protocol, state, cause }: &ProbedConnection) -> [String; 3] {
     let result = cause.as_ref().map_or(state.to_string(), |cause| format!("{state}: {}", cause.text));
-    [label, network.clone().unwrap_or_default(), escape_control_characters(&result)]
+    [format!("{from} → {to}/{protocol}"), network.clone().unwrap_or_default(), escape_control_characters(&result)]
 }
 
 /// Formats the lines `examined:` and `not examined:`.

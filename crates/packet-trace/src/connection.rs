@@ -115,7 +115,7 @@ impl Client<'_> {
             _ => Stop::BeforeDelivery,
         })?;
         if let Some(arrival) = &self.arrival {
-            session.stop_answers_at(arrival.namespace, arrival.link);
+            session.stop_answers_at(arrival.namespace, arrival.entrance.link());
         }
 
         // A local send also fails if the tracer has stopped the packet. Then all events are already queued.
@@ -179,7 +179,7 @@ impl Client<'_> {
             session.watch(namespace, &|signature| arrival.map_or(Stop::Never, |at| at.stop_for(signature)))?;
         }
         if let Some(arrival) = &self.arrival {
-            session.stop_answers_at(arrival.namespace, arrival.link);
+            session.stop_answers_at(arrival.namespace, arrival.entrance.link());
         }
         Ok(session)
     }

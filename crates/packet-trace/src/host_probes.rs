@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use cni::Error;
 use linux::Injector;
-use model::{Link, Mac};
+use linux::neighbour::ListedEntry;
+use model::Link;
 use netfilter::Conntrack;
-use netfilter::tracer::{Checkpoint, HookPoint, Stop};
+use netfilter::tracer::{Checkpoint, HookPoint, Layer, Position, Stop};
 
 use crate::diagnosis::Diagnosis;
+use crate::entrance::Entrance;
 use crate::namespace::Namespace;
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, Role, random, random_port};
@@ -21,25 +23,10 @@ use crate::steps::describe_redirection;
 /// How long to wait for the end of a probe that no rule is seen to drop. The kernel normally handles the whole probe
 /// within the system call that injects it.
 const TIMEOUT: Duration = Duration::from_millis(15);
-/// How long to wait for the first event of a probe, which may be in the queue of a rate limit.
-const QUEUE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long to wait for the first event of a probe, which another CPU may handle.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The first packet of a connection that the host would forward.
-#[derive(Debug, Clone, Copy)]
-pub struct HostProbe<'a> {
-    /// TCP or UDP.
-    pub protocol: Protocol,
-    /// The client's address.
-    pub source: IpAddr,
-    /// The server.
-    pub destination: SocketAddr,
-    /// The host's link at which the packet arrives.
-    pub link: &'a Link,
-    /// The source and destination MAC address, if `link` is the port of a bridge.
-    pub macs: Option<(Mac, Mac)>,
-}
-
-/// What the host does with a [`HostProbe`].
+/// What the host does with a probe.
 #[derive(Debug, Clone)]
 pub enum Observation {
     /// The packet has passed all firewalls.
@@ -61,6 +48,10 @@ pub struct HostProbes<'a> {
     /// This field must come before `session`, so that the probes are stopped as long as any can be injected.
     injector: Injector,
     session: Session<'a>,
+    /// The host's neighbour and forwarding entries.
+    entries: Vec<ListedEntry>,
+    /// The indexes of the links at which a probe has vanished before the firewall. They get no further probes.
+    silent_links: Vec<u32>,
     id: u32,
     count: u16,
 }
@@ -68,6 +59,12 @@ pub struct HostProbes<'a> {
 impl<'a> HostProbes<'a> {
     /// Begins to trace the host.
     pub fn start(host: &'a Namespace) -> Result<Self, Error> {
+        if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
+            return Err(Error::internal(
+                "a program uses NFQUEUE, and the kernel drops its queued packets after a trace",
+            ));
+        }
+
         let id = random();
         let mut signatures = Vec::new();
         for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
@@ -85,7 +82,15 @@ impl<'a> HostProbes<'a> {
 
         let mut session = Session::new(signatures);
         session.watch(host, &|_| Stop::BeforeDelivery)?;
-        Ok(Self { host, injector: Injector::open()?, session, id, count: 0 })
+        Ok(Self {
+            host,
+            injector: Injector::open()?,
+            session,
+            entries: host.neighbour_tables()?,
+            silent_links: Vec::new(),
+            id,
+            count: 0,
+        })
     }
 
     /// Probes a connection from another machine to one of the host's addresses.
@@ -95,48 +100,63 @@ impl<'a> HostProbes<'a> {
         source: IpAddr,
         destination: SocketAddr,
     ) -> Result<Observation, Error> {
-        let link = find_uplink(self.host, source, destination.ip())?;
-        let request = HostProbe { protocol, source, destination, link, macs: None };
-        let probe = self.next_probe(&request);
-        let path = self.inject(&request, &probe, Role::Request, &probe.request())?;
-        self.observe(link, probe, &path)
+        let device = find_uplink(self.host, source, destination.ip())?;
+        let entrance = Entrance::of_machine(self.host, &self.entries, device, source)?;
+        let probe = self.next_probe(protocol, source, destination);
+        let path = self.inject(entrance, &probe, Role::Request, &probe.request())?;
+        self.observe(entrance, probe, &path)
     }
 
-    /// Probes a TCP connection from a container to another machine, and the machine's reply.
-    pub fn probe_outbound(&mut self, request: &HostProbe<'_>) -> Result<Observation, Error> {
-        let probe = self.next_probe(request);
-        let path = self.inject(request, &probe, Role::Request, &probe.request())?;
-        let observation = self.observe(request.link, probe, &path)?;
-
-        // If a transparent proxy has taken the request, no other machine replies.
-        let exit = path.last().map(|hop| hop.checkpoint).filter(|exit| {
-            exit.is_stopped && exit.hook == HookPoint::Postrouting && exit.headers.destination == probe.destination
-        });
-        let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(observation) };
+    /// Probes a TCP connection from a container to another machine, and the machine's reply. Returns why the connection
+    /// fails, or `None` if it works.
+    pub fn probe_outbound(
+        &mut self,
+        container: Entrance<'_>,
+        source: IpAddr,
+        server: SocketAddr,
+    ) -> Result<Option<Cause>, Error> {
+        let probe = self.next_probe(Protocol::Tcp, source, server);
+        let path = self.inject(container, &probe, Role::Request, &probe.request())?;
+        match self.observe(container, probe, &path)? {
+            Observation::Lost(cause) => return Ok(Some(cause)),
+            Observation::Passed { redirection: Some(text), .. } => {
+                return Ok(Some(Cause::new(CauseKind::Unknown, text)));
+            }
+            Observation::Passed { output: 0, .. } => {
+                return Ok(Some(Cause::new(CauseKind::Unknown, "the host takes the packet for a transparent proxy")));
+            }
+            Observation::Passed { .. } => {}
+        }
+        let exit = path.last().map(|hop| hop.checkpoint);
+        let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(None) };
 
         // Conntrack has not saved the stopped request. Without a connection, the reply would count as invalid.
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
-        let lost = self.probe_reply(request, probe, exit);
+        let lost = self.probe_reply(container, probe, exit);
         // The deletion fails if the connection has expired or was flushed. Then the loss of the reply proves nothing.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
-        match lost? {
-            Some(cause) if is_conclusive => Ok(Observation::Lost(cause)),
-            _ => Ok(observation),
-        }
+        if is_conclusive { lost } else { Ok(None) }
     }
 
     /// Injects the reply to a request that would have left the host at `exit`. Returns why the reply is lost.
-    fn probe_reply(&mut self, request: &HostProbe<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
-        let Some(link) = self.host.links.get(&exit.output) else { return Ok(None) };
+    fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
+        let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
         // Repeat the request, so that rules can set their marks on the new connection.
-        self.inject(request, &probe, Role::Request, &probe.request())?;
+        self.inject(container, &probe, Role::Request, &probe.request())?;
 
-        let arrival = HostProbe { link, macs: None, ..*request };
-        let path = self.inject(&arrival, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
-        Ok(match self.observe(link, probe, &path)? {
+        let uplink = Entrance::of_machine(self.host, &self.entries, device, probe.destination.ip())?;
+        let path = self.inject(uplink, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
+        // The created connection is in conntrack's default zone. Real connections may be in another zone, and work.
+        if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
+            return Ok(Some(Cause::new(
+                CauseKind::Unknown,
+                "the request passes, but conntrack does not match its reply",
+            )));
+        }
+        Ok(match self.observe(uplink, probe, &path)? {
             Observation::Lost(cause) => Some(Cause { is_for_reply: true, ..cause }),
-            Observation::Passed { output, .. } if self.leads_away(output, request.link) => {
+            Observation::Passed { output, .. } if self.leads_away(output, container.link()) => {
                 let text = format!("the host routes it to {}, away from the container", self.host.link_name(output));
                 Some(Cause { is_for_reply: true, ..Cause::new(CauseKind::Routing, text) })
             }
@@ -153,9 +173,8 @@ impl<'a> HostProbes<'a> {
             .is_some_and(|output| output.index != link.master && segment(output) != segment(link))
     }
 
-    fn next_probe(&mut self, request: &HostProbe<'_>) -> Probe {
+    fn next_probe(&mut self, protocol: Protocol, source: IpAddr, destination: SocketAddr) -> Probe {
         self.count += 1;
-        let HostProbe { protocol, source, destination, .. } = *request;
         Probe {
             protocol,
             source: (source, random_port()).into(),
@@ -166,33 +185,41 @@ impl<'a> HostProbes<'a> {
         }
     }
 
-    /// Injects a packet of `probe` at the link of `arrival`, and returns its hops.
+    /// Injects a packet of `probe` at an entrance, and returns its hops.
     fn inject(
         &mut self,
-        arrival: &HostProbe<'_>,
+        entrance: Entrance<'_>,
         probe: &Probe,
         role: Role,
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
-        self.session.clear();
-        self.session.stop_answers_at(self.host, arrival.link);
-        match arrival.macs {
-            Some((from, to)) => self.injector.inject_frame(arrival.link, &Injector::frame(from, to, packet))?,
-            None => self.injector.inject(arrival.link, packet)?,
+        let name = &entrance.device.name;
+        let entrance = entrance.avoid_queues(self.host)?;
+        let entrance =
+            entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
+        let link = entrance.link();
+        if !link.up || self.silent_links.contains(&link.index) {
+            return Ok(Vec::new());
         }
+
+        self.session.clear();
+        self.session.stop_answers_at(self.host, link);
+        entrance.inject(&mut self.injector, packet)?;
 
         let path = |session: &Session<'a>| {
             let mut hops = session.path(role);
             hops.retain(|hop| probe.has_number_of(&hop.checkpoint.headers));
             hops
         };
-        if arrival.link.up && self.session.wait(QUEUE_TIMEOUT, &|session| !path(session).is_empty())? {
+        if self.session.wait(ARRIVAL_TIMEOUT, &|session| !path(session).is_empty())? {
             self.session.wait(TIMEOUT, &|session| path(session).last().is_some_and(Hop::is_final))?;
+        } else {
+            self.silent_links.push(link.index);
         }
         Ok(path(&self.session))
     }
 
-    fn observe(&self, arrival: &Link, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
+    fn observe(&self, entrance: Entrance<'_>, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
             let destination = last.checkpoint.headers.destination;
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);
@@ -203,13 +230,19 @@ impl<'a> HostProbes<'a> {
         let diagnosis = Diagnosis {
             namespaces: &[self.host],
             origin: self.host,
-            arrival: Some(arrival),
+            arrival: Some(entrance.link()),
             probe,
             send_error: None,
             request: Vec::new(),
             reply: Vec::new(),
             error: Vec::new(),
         };
-        diagnosis.explain_loss(path).map(Observation::Lost)
+        let mut cause = diagnosis.explain_loss(path)?;
+        // Between two hooks, the kernel may refuse only the imitation, such as a reply that IPsec has not encrypted.
+        if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
+        {
+            cause.kind = CauseKind::Unknown;
+        }
+        Ok(Observation::Lost(cause))
     }
 }

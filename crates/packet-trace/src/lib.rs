@@ -5,6 +5,7 @@
 
 mod connection;
 mod diagnosis;
+mod entrance;
 mod host_probes;
 mod names;
 mod namespace;
@@ -17,7 +18,8 @@ mod session;
 mod steps;
 
 pub use connection::{Request, trace};
-pub use host_probes::{HostProbe, HostProbes, Observation};
+pub use entrance::Entrance;
+pub use host_probes::{HostProbes, Observation};
 pub use names::{Resolution, resolve};
 pub use namespace::{Container, Namespace};
 pub use probe::Protocol;

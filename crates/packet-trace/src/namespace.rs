@@ -88,6 +88,13 @@ impl Namespace {
         self.links.get(&index).map_or("?", |link| &link.name)
     }
 
+    /// Returns the link with this name. For a bridge port, returns the bridge, which has the addresses and routes.
+    #[must_use]
+    pub fn routing_device(&self, name: &str) -> Option<&Link> {
+        let link = self.links.values().find(|link| link.name == name)?;
+        if link.port.is_some() { self.links.get(&link.master) } else { Some(link) }
+    }
+
     /// Returns the link that has this address.
     #[must_use]
     pub fn link_with(&self, address: IpAddr) -> Option<&Link> {

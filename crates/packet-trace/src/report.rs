@@ -150,6 +150,9 @@ pub struct DroppingRule {
     /// The kernel's description of the rule.
     #[serde(skip)]
     pub matched: MatchedRule,
+    /// The jumps that have led to the rule, the innermost first.
+    #[serde(skip)]
+    pub callers: Vec<MatchedRule>,
 }
 
 /// A probe that has left the host.

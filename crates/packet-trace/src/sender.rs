@@ -11,6 +11,7 @@ use netfilter::tracer::Stop;
 use nix::libc::IPPROTO_RAW;
 use socket2::{Domain, Socket, Type};
 
+use crate::entrance::Entrance;
 use crate::namespace::{Container, Namespace, find_neighbour};
 use crate::packet::udp_packet;
 use crate::probe::{Role, Signature, random_port};
@@ -53,6 +54,7 @@ pub(crate) fn send_raw(
 pub(crate) struct Arrival<'a> {
     pub(crate) namespace: &'a Namespace,
     pub(crate) link: &'a Link,
+    pub(crate) entrance: Entrance<'a>,
     tunnel: Option<Tunnel>,
     injector: Injector,
 }
@@ -75,11 +77,13 @@ impl<'a> Arrival<'a> {
         destination: IpAddr,
         interface: Option<&str>,
     ) -> Result<Self, Error> {
-        let at = |namespace: &'a Namespace, link, tunnel| {
-            Ok(Self { namespace, link, tunnel, injector: namespace.run(Injector::open)?? })
+        let at = |namespace: &'a Namespace, link, tunnel: Option<Tunnel>| {
+            let machine = tunnel.as_ref().map_or(source, |tunnel| tunnel.peer.ip());
+            let entrance = Entrance::of_machine(namespace, &namespace.neighbour_tables()?, link, machine)?;
+            Ok(Self { namespace, link, entrance, tunnel, injector: namespace.run(Injector::open)?? })
         };
         if let Some(name) = interface {
-            let link = host.links.values().find(|link| link.name == name);
+            let link = host.routing_device(name);
             let missing = Error::config(format!("--interface: the host has no interface {name}"));
             return at(host, link.ok_or(missing.with_details("`ip link` lists the interfaces"))?, None);
         }
@@ -101,11 +105,11 @@ impl<'a> Arrival<'a> {
     pub(crate) fn inject(&mut self, packet: &[u8]) -> Result<(), Error> {
         const VALID_VNI: u32 = 0x0800_0000;
         let Some(Tunnel { device, peer, source_mac, destination_mac }) = &self.tunnel else {
-            return Ok(self.injector.inject(self.link, packet)?);
+            return self.entrance.inject(&mut self.injector, packet);
         };
         let mut data = [VALID_VNI, device.vni << 8].map(u32::to_be_bytes).concat();
         data.extend(Injector::frame(*source_mac, *destination_mac, packet));
-        Ok(self.injector.inject(self.link, &udp_packet(*peer, (device.local, device.port).into(), &data))?)
+        self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
     /// Says where a packet ends in the namespace of the arrival: the other machine must not get answers to a probe that

@@ -56,12 +56,12 @@ impl Injector {
     }
 
     /// Makes an IP packet arrive at `link`, in a frame for that link.
-    pub fn inject(&mut self, link: &Link, packet: &[u8]) -> Result<(), KernelError> {
+    pub fn inject(&mut self, link: &Link, sender: Option<Mac>, packet: &[u8]) -> Result<(), KernelError> {
         // The kernel decides at the temporary link whether a frame is for this host, so the frame needs that link's
         // MAC address. Read the address each time, because udev may change it.
         let own_link = get(&mut self.sockets, Netns::Host, &LinkName::Index(self.index))?;
         let own_mac = own_link.and_then(|link| link.mac).unwrap_or(ANY_MAC);
-        self.inject_frame(link, &Self::frame(ANY_MAC, own_mac, packet))
+        self.inject_frame(link, &Self::frame(sender.unwrap_or(ANY_MAC), own_mac, packet))
     }
 
     /// Makes an Ethernet frame arrive at `link`, which must be the port of a bridge.

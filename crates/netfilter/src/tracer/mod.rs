@@ -197,6 +197,10 @@ impl Tracer {
                 events.extend(event::parse(&message, &self.table_name, &mut self.pattern_by_id));
                 true
             });
+            if received.as_ref().is_err_and(|error| error.raw_os_error() == Some(nix::libc::ENOBUFS)) {
+                let reason = "too many events; look for another rule that sets nftrace, or has the target TRACE";
+                return Err(KernelError::other("read the kernel's packet trace", reason));
+            }
             if !received.map_err(|error| KernelError::io("read the kernel's packet trace", &error))? {
                 return Ok(events);
             }

@@ -6,6 +6,7 @@ use model::{Family, KernelError};
 use system::programs;
 
 use super::{Action, MatchedRule};
+use crate::foreign::chain_default::Effect;
 use crate::foreign::other_tables::ForwardChain;
 use crate::wire::{Nft, TableFamily};
 
@@ -24,11 +25,14 @@ impl MatchedRule {
         self.table.name
     }
 
-    /// Whether this is a policy, or a rule that refuses packets without a condition.
+    /// Whether this is a policy, or a rule that drops, rejects or jumps without a condition.
     pub fn is_unconditional(&self) -> Result<bool, KernelError> {
         let Some(handle) = self.handle else { return Ok(true) };
         let (mut nft, _) = Nft::open(&[])?;
-        Ok(nft.rules(self.table, &self.chain)?.iter().any(|rule| rule.handle == handle && rule.refuses_all()))
+        Ok(nft
+            .rules(self.table, &self.chain)?
+            .iter()
+            .any(|rule| rule.handle == handle && matches!(rule.effect, Effect::RefuseAll | Effect::Jump(_))))
     }
 
     /// Whether the rule is in a table that cnm leaves alone. cnm keeps its accept rules out of a table that is listed

@@ -2,10 +2,8 @@
 
 mod containers;
 mod continuation;
-mod cut_off;
 pub mod probes;
 pub(crate) mod routed;
-mod stranger;
 mod target;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -113,7 +111,7 @@ impl Ends<'_> {
     }
 
     fn is_own(&self, address: IpAddr) -> bool {
-        address.is_loopback() || self.host.link_with(address).is_some()
+        self.host.link_with(address).is_some() || linux::is_own_address(address).unwrap_or(false)
     }
 
     fn find_server(&mut self, source: &Source) -> Result<Server, Error> {
@@ -154,7 +152,7 @@ impl Ends<'_> {
             Source::Host(None) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
             Source::Elsewhere { interface: Some(name), .. } => {
                 let mut addresses = self.host.global_addresses();
-                addresses.sort_by_key(|address| self.host.link_with(*address).is_none_or(|link| link.name != *name));
+                addresses.sort_by_key(|address| self.host.link_with(*address) != self.host.routing_device(name));
                 addresses
             }
             _ => {

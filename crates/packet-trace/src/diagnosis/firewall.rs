@@ -52,13 +52,13 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         return Ok(Cause::new(CauseKind::Unknown, text));
     }
 
+    let callers = find_callers(hop, rule);
     let option = OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
     let mut cause = if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {
         // Many firewalls refuse packets in one common chain. Then the rule that leads there is the decision.
-        let jump = Action::Jump(rule.chain.clone());
-        if let Some(caller) = hop.rules.iter().rfind(|other| other.action == jump && other.table() == rule.table()) {
+        if let Some(caller) = callers.first() {
             location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
         }
         let owner = find_owner(hop, rule);
@@ -72,8 +72,19 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         Cause { advice, is_in_forward_hook, ..Cause::new(CauseKind::Firewall, text) }
     };
     let chain = rule.chain.clone();
-    cause.rule = Some(Box::new(DroppingRule { table: rule.table(), chain, text, matched: rule.clone() }));
+    cause.rule = Some(Box::new(DroppingRule { table: rule.table(), chain, text, matched: rule.clone(), callers }));
     Ok(cause)
+}
+
+/// Returns the jumps that have led from the base chain to `rule`, the innermost first.
+fn find_callers(hop: &Hop<'_>, rule: &MatchedRule) -> Vec<MatchedRule> {
+    let mut callers: Vec<MatchedRule> = Vec::new();
+    for earlier in hop.rules.iter().rev().filter(|earlier| earlier.table() == rule.table()) {
+        if earlier.action == Action::Jump(callers.last().unwrap_or(rule).chain.clone()) {
+            callers.push(earlier.clone());
+        }
+    }
+    callers
 }
 
 /// Explains a loss in a hook in which no rule of nf_tables has dropped the packet.

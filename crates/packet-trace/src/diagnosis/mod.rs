@@ -183,7 +183,9 @@ impl<'a> Diagnosis<'a> {
             (V4, 3, 4) | (V6, 2, _) => {
                 let mtu = u16::from_be_bytes([mtu_high, mtu_low]);
                 let text = format!("the packet is too large: {sender} reports an MTU of {mtu}");
-                return Some(Cause::new(CauseKind::Mtu, text).with_advice(format!("set the network's MTU to {mtu}")));
+                return Some(
+                    Cause::new(CauseKind::Mtu, text).with_advice(format!("the sender's MTU must be {mtu} or less")),
+                );
             }
             (V4, 3, 0) | (V6, 1, 0) => "network unreachable",
             (V4, 3, 1) | (V6, 1, 3) => "host unreachable",

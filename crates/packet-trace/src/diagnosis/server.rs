@@ -17,6 +17,10 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     let destination = hop.checkpoint.headers.destination;
     let port = format!("port {}/{protocol}", destination.port());
 
+    if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
+        let text = format!("policy routing {place} delivers the packet locally, but no proxy accepts it");
+        return Ok(Cause::new(CauseKind::Server, text));
+    }
     if protocol != Protocol::Icmp && !has_listener(hop, protocol) {
         let addresses = Vec::from_iter(listeners(hop, protocol).iter().map(IpAddr::to_string));
         if addresses.is_empty() {

@@ -1,6 +1,7 @@
 //! `cnm trace`, and the probes of `cnm status`.
 
 mod command_line;
+mod healthy_hosts;
 mod random;
 mod side_effects;
 mod table;

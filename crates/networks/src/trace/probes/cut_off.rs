@@ -1,12 +1,14 @@
 //! The message and the advice for a network whose probes do not get out.
 
+use std::net::{IpAddr, SocketAddr};
+
 use cni::{Code, Error};
 use firewall_settings::{FILE, FirewallSettings};
 use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use libcni::plugin_kind::PluginKind;
 use model::Family;
-use packet_trace::{Cause, DroppingRule};
+use packet_trace::{Cause, CauseKind, DroppingRule};
 
 use crate::default_drop::default_drop_chains;
 use crate::properties::{forwarding_device, has_pod_routes};
@@ -20,14 +22,19 @@ pub(crate) struct CutOff {
     pub(crate) is_by_default: bool,
 }
 
-/// Explains the loss of a probe from `subnet`. `command` is the `cnm trace` that shows the details.
-pub(super) fn explain(network: &NetworkConfig, subnet: IpNet, cause: &Cause, command: &str) -> Result<CutOff, Error> {
+/// Explains the loss of a probe from the container `from` in `subnet` to the imaginary server `to`.
+pub(super) fn explain(
+    network: &NetworkConfig,
+    subnet: IpNet,
+    cause: &Cause,
+    from: IpAddr,
+    to: SocketAddr,
+) -> Result<CutOff, Error> {
     let family = Family::of(subnet.addr());
     let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
     let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
     let is_forbidden = FirewallSettings::read()?.allows_rules_in(&format!("table {table}")) == Some(false);
-    let is_by_default =
-        cause.is_in_forward_hook && cause.rule.as_ref().map_or(Ok(true), |rule| rule.matched.is_unconditional())?;
+    let is_by_default = is_by_default(cause)?;
 
     let lost = if cause.is_for_reply { "a reply" } else { "a new connection" };
     let mut msg = match cause.rule.as_deref() {
@@ -40,7 +47,10 @@ pub(super) fn explain(network: &NetworkConfig, subnet: IpNet, cause: &Cause, com
         }
         None => format!("{lost} is lost between {subnet} and other networks: {}", cause.text),
     };
-    let mut advice = format!("`{command}` shows the way of a real packet");
+    let mut advice = format!("`cnm trace {from} SERVER:PORT` follows a real packet");
+    if cause.kind == CauseKind::Firewall {
+        advice += &format!("; if you allow only some servers on purpose, also allow the probe to {to}");
+    }
     if let Some(remedy) = &cause.advice {
         advice = format!("{remedy}; {advice}");
     }
@@ -74,6 +84,24 @@ pub(super) fn explain(network: &NetworkConfig, subnet: IpNet, cause: &Cause, com
 
     let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
     Ok(CutOff { network: network.name.clone(), error, is_by_default })
+}
+
+/// Whether a forward chain has dropped a probe by its default: by its policy, or by a rule that every packet reaches
+/// unless an earlier rule decides.
+fn is_by_default(cause: &Cause) -> Result<bool, Error> {
+    if !cause.is_in_forward_hook {
+        return Ok(false);
+    }
+    let Some(rule) = &cause.rule else {
+        // The kernel does not trace the legacy iptables, so only its default is known.
+        return Ok(default_drop_chains()?.iter().any(|dropping| dropping.chain.ends_with("-legacy")));
+    };
+    for caller in &rule.callers {
+        if !caller.is_unconditional()? {
+            return Ok(false);
+        }
+    }
+    Ok(rule.matched.is_unconditional()?)
 }
 
 /// Returns a warning for a network that cannot be probed, if it gets no accept rules although a chain drops by default.

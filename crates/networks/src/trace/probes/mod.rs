@@ -1,0 +1,115 @@
+//! The probes of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the outside, and one
+//! from outside to each published port.
+
+mod cut_off;
+mod outbound;
+mod ports;
+mod stranger;
+
+use std::net::{IpAddr, SocketAddr};
+
+use cni::Error;
+use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::is_rootless_podman;
+use packet_trace::{Cause, CauseKind, HostProbes, Namespace, Protocol, Verdict};
+use serde::Serialize;
+
+use self::cut_off::CutOff;
+use crate::properties::is_internal;
+
+/// Which published ports are probed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ports {
+    None,
+    /// The ports of the given networks' containers on this host.
+    OfNetworks,
+    /// Also the ingress ports whose containers are on other hosts.
+    All,
+}
+
+/// What the probes have shown.
+#[derive(Debug, Clone, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Probes {
+    /// One connection from each network and family to the outside.
+    pub outbound: Vec<ProbedConnection>,
+    /// One connection from outside to each published port in the sample.
+    pub ports: Vec<ProbedConnection>,
+    /// What could not be probed, with the reason.
+    pub not_probed: Vec<String>,
+    #[serde(skip)]
+    pub(crate) cut_off: Vec<CutOff>,
+    /// Each warning with the name of its network.
+    #[serde(skip)]
+    pub(crate) warnings: Vec<(String, Error)>,
+}
+
+/// The result of one probe.
+#[derive(Debug, Clone, Serialize)]
+pub struct ProbedConnection {
+    /// The network of the container. `None` if the container is not known on this host.
+    pub network: Option<String>,
+    /// The client's address.
+    pub from: IpAddr,
+    /// The server's address and port.
+    pub to: SocketAddr,
+    /// `tcp` or `udp`.
+    pub protocol: String,
+    /// `open`, `closed` or `unknown`.
+    pub state: &'static str,
+    /// Why the connection is not open.
+    pub cause: Option<Cause>,
+}
+
+/// Probes the `networks` and their published ports. If the host cannot be traced, the result says why.
+pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: Ports) -> Probes {
+    let mut results = Probes::default();
+    // The namespace of rootless podman has no uplink: a proxy carries its connections.
+    if is_rootless_podman() {
+        return results;
+    }
+    let probed = Namespace::host().and_then(|host| {
+        let mut prober = Prober { host: &host, sender: None, attachments, results: &mut results };
+        for network in networks.iter().filter(|network| !is_internal(network)) {
+            prober.probe_network(network)?;
+        }
+        prober.probe_ports(networks, ports)
+    });
+    if let Err(error) = probed {
+        results.not_probed.push(format!("connections through the firewall: {error}"));
+    }
+    results
+}
+
+struct Prober<'a> {
+    host: &'a Namespace,
+    /// Created for the first probe, so that a host without containers is not touched.
+    sender: Option<HostProbes<'a>>,
+    attachments: &'a [Attachment],
+    results: &'a mut Probes,
+}
+
+impl<'a> Prober<'a> {
+    fn sender(&mut self) -> Result<&mut HostProbes<'a>, Error> {
+        let sender = self.sender.take().map_or_else(|| HostProbes::start(self.host), Ok)?;
+        Ok(self.sender.insert(sender))
+    }
+}
+
+impl ProbedConnection {
+    fn new(network: Option<&str>, from: IpAddr, to: SocketAddr, protocol: Protocol, cause: Option<Cause>) -> Self {
+        let state = match cause.as_ref().map_or(Verdict::Reached, Cause::verdict) {
+            Verdict::Reached => "open",
+            Verdict::Dropped => "closed",
+            Verdict::Unknown => "unknown",
+        };
+        Self { network: network.map(str::to_owned), from, to, protocol: protocol.to_string(), state, cause }
+    }
+}
+
+/// Converts the error of one probe to an unknown result, so that the other probes go on. For example, a container may
+/// have just ended.
+fn inconclusive(error: Error) -> Cause {
+    Cause::new(CauseKind::Unknown, error.to_string())
+}

@@ -1,0 +1,90 @@
+//! Probes whether the containers of a network can connect to the outside.
+
+use std::net::{IpAddr, SocketAddr};
+
+use cni::Error;
+use libcni::cache::{Attachment, attached_to};
+use libcni::configuration::NetworkConfig;
+use libcni::container;
+use model::Family;
+use packet_trace::{Entrance, Protocol, Verdict};
+
+use super::stranger::{INTERNET, find_strangers};
+use super::{ProbedConnection, Prober, cut_off, inconclusive};
+use crate::properties::forwarding_device;
+use crate::trace::routed::{RoutedAddress, routed_addresses};
+
+/// The server's port. A firewall that limits outgoing connections most likely allows HTTPS.
+const PORT: u16 = 443;
+/// How many containers of a network must fail before it counts as cut off. A rule may concern a single container.
+const CONTAINERS_PER_NETWORK: usize = 3;
+
+/// A container, and one of its addresses.
+type Client<'a> = (&'a Attachment, RoutedAddress<'a>);
+
+impl Prober<'_> {
+    pub(super) fn probe_network(&mut self, network: &NetworkConfig) -> Result<(), Error> {
+        let name = &network.name;
+        let mut clients = Vec::new();
+        for attachment in attached_to(self.attachments, name) {
+            clients.extend(routed_addresses(self.host, attachment).into_iter().map(|routed| (attachment, routed)));
+        }
+
+        let probed_before = self.results.outbound.len();
+        for family in Family::BOTH {
+            let of_family = clients.iter().filter(|(_, routed)| Family::of(routed.gateway) == family);
+            self.probe_family(network, &Vec::from_iter(of_family.take(CONTAINERS_PER_NETWORK)))?;
+        }
+
+        if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
+            let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
+            self.results.not_probed.push(format!("network {name}: {reason}"));
+            self.results.warnings.extend(cut_off::warn_of_default_drop(network).map(|error| (name.clone(), error)));
+        }
+        Ok(())
+    }
+
+    /// Probes `clients` of one address family. Records the first connection that is not closed, or else the first one.
+    fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
+        let Some((_, first_client)) = clients.first() else { return Ok(()) };
+        let mut first_closed = None;
+        for stranger in find_strangers(self.host, Family::of(first_client.gateway)) {
+            for client in clients {
+                let connection = self.probe_container(client, stranger)?;
+                if connection.cause.as_ref().is_none_or(|cause| cause.verdict() != Verdict::Dropped) {
+                    self.results.outbound.push(connection);
+                    return Ok(());
+                }
+                first_closed.get_or_insert(connection);
+            }
+        }
+
+        if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_closed {
+            let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
+            // Without a default route in the container or on the host, the probed path may be one that nobody needs.
+            let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
+            if is_needed || cut_off.is_by_default {
+                self.results.cut_off.push(cut_off);
+            }
+        }
+        self.results.outbound.extend(first_closed);
+        Ok(())
+    }
+
+    fn probe_container(
+        &mut self,
+        (attachment, routed): &Client<'_>,
+        stranger: IpAddr,
+    ) -> Result<ProbedConnection, Error> {
+        let entrance = Entrance {
+            device: routed.device,
+            port: (routed.veth.master == routed.device.index).then_some(routed.veth),
+            sender: container::mac(attachment).and_then(|mac| mac.parse().ok()),
+        };
+        let source = routed.address.addr();
+        let server = SocketAddr::new(stranger, PORT);
+        let cause =
+            self.sender()?.probe_outbound(entrance, source, server).unwrap_or_else(|error| Some(inconclusive(error)));
+        Ok(ProbedConnection::new(Some(&attachment.network), source, server, Protocol::Tcp, cause))
+    }
+}

@@ -1,0 +1,113 @@
+//! Probes whether another machine can reach the published ports.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+
+use cni::Error;
+use libcni::cache::{Attachment, attached_to};
+use libcni::configuration::NetworkConfig;
+use model::{Family, ingress_addresses};
+use netfilter::{HostFirewall, Redirection};
+use packet_trace::{Cause, CauseKind, Observation, Protocol};
+
+use super::stranger::{find_lan_stranger, find_strangers};
+use super::{Ports, ProbedConnection, Prober, inconclusive};
+use crate::default_drop::forwarded_ports;
+use crate::trace::routed::examine_output;
+
+/// The size of the sample. It is small, because a firewall's rate limit counts the probes like real connections.
+const MAX_PORTS: usize = 20;
+
+impl Prober<'_> {
+    pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: Ports) -> Result<(), Error> {
+        if selection == Ports::None {
+            return Ok(());
+        }
+        let mut network_by_address = HashMap::new();
+        for NetworkConfig { name, .. } in networks {
+            let addresses = attached_to(self.attachments, name).flat_map(Attachment::ips);
+            network_by_address.extend(addresses.map(|address| (address, name.as_str())));
+        }
+        let network_of = |port: &Redirection| network_by_address.get(&port.target.0).copied();
+
+        let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
+        ports.retain(|port| selection == Ports::All || network_of(port).is_some());
+        ports.sort_by_key(|port| (port.port, port.protocol, port.target));
+        // The sample has one port of each network first, and then one port of each container.
+        let mut seen_networks = HashSet::new();
+        let mut seen_containers = HashSet::new();
+        ports.sort_by_cached_key(|port| {
+            (!seen_networks.insert(network_of(port)), !seen_containers.insert(port.target.0))
+        });
+
+        for port in ports.iter().take(MAX_PORTS) {
+            let Some(connection) = self.probe_port(port, network_of(port))? else { continue };
+            if let Some(cause) = connection.cause.as_ref().filter(|cause| is_rate_limit(cause)) {
+                self.results.not_probed.push(format!("further ports, because of a rate limit of {}", cause.text));
+                break;
+            }
+            self.results.ports.push(connection);
+        }
+        self.results.ports.sort_by_key(|connection| (connection.to.port(), connection.to));
+
+        let skipped = ports.len() - self.results.ports.len();
+        if skipped > 0 {
+            let text = format!("{skipped} of {} published ports; use `cnm trace CLIENT host:PORT`", ports.len());
+            self.results.not_probed.push(text);
+        }
+        Ok(())
+    }
+
+    /// Probes a published port. Returns `None` for SCTP, and if the host has no uplink for the port's family.
+    fn probe_port(&mut self, port: &Redirection, network: Option<&str>) -> Result<Option<ProbedConnection>, Error> {
+        let protocol = match port.protocol {
+            model::Protocol::Tcp => Protocol::Tcp,
+            model::Protocol::Udp => Protocol::Udp,
+            model::Protocol::Sctp => return Ok(None),
+        };
+        let mut strangers = find_strangers(self.host, Family::of(port.target.0));
+        let Some(uplink_address) = strangers.first().and_then(|first| self.host.source_towards(*first)) else {
+            return Ok(None);
+        };
+        let published = SocketAddr::new(port.host.unwrap_or(uplink_address), port.port);
+        // A port that is published on another interface than the uplink may be meant for that interface's LAN.
+        if self.host.link_with(published.ip()) != self.host.link_with(uplink_address) {
+            strangers.extend(find_lan_stranger(self.host, published.ip()));
+        }
+
+        let mut first_failure = None;
+        for stranger in strangers {
+            let cause = match self.sender()?.probe_inbound(protocol, stranger, published) {
+                Ok(observation) => self.find_cause(port, observation),
+                Err(error) => Some(inconclusive(error)),
+            };
+            let connection = ProbedConnection::new(network, stranger, published, protocol, cause);
+            if connection.cause.is_none() {
+                return Ok(Some(connection));
+            }
+            first_failure.get_or_insert(connection);
+        }
+        Ok(first_failure)
+    }
+
+    /// Returns why the probe of a published port would not have reached a container.
+    fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
+        let (address, redirection, output) = match observation {
+            Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
+            Observation::Lost(cause) => return Some(cause),
+        };
+        // An ingress port may choose another container than `port` names, also on another host.
+        if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|own| own == address)) {
+            return examine_output(self.host, server, output);
+        }
+        if address == port.target.0 || ingress_addresses(Family::of(address)).contains(&address) {
+            return None;
+        }
+        Some(Cause::new(CauseKind::Firewall, redirection.unwrap_or("no rule redirects it to the container".into())))
+    }
+}
+
+/// Whether the rule that has dropped a probe has a rate limit. Then the earlier probes may have caused the drop.
+fn is_rate_limit(cause: &Cause) -> bool {
+    ["limit rate", "-m limit", "-m hashlimit", "-m recent"].iter().any(|syntax| cause.text.contains(syntax))
+}

@@ -1,0 +1,43 @@
+//! The imaginary machines outside of the host, from and to which `cnm status` sends its probes.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use model::{Family, LinkKind, is_endpoint_group, is_shared_group};
+use packet_trace::Namespace;
+
+/// The addresses that stand for the Internet, in the order in which they are tried.
+///
+/// The first two are reserved for documentation (RFC 5737, RFC 3849). Bogon filters drop such addresses, although they
+/// let real machines through. So a lost probe is repeated with an address of the AS112 sink (RFC 7534), which is no
+/// bogon and has no clients.
+pub(super) const INTERNET: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 213)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0x213)),
+    IpAddr::V4(Ipv4Addr::new(192, 175, 48, 213)),
+    IpAddr::V6(Ipv6Addr::new(0x2620, 0x4f, 0x8000, 0, 0, 0, 0, 0x213)),
+];
+
+/// Returns the addresses to try: addresses of [`INTERNET`], or the last address of the LAN on a host without a default
+/// route. Empty if the host has no uplink for the family.
+pub(super) fn find_strangers(host: &Namespace, family: Family) -> Vec<IpAddr> {
+    let own = host.global_addresses();
+    let is_usable = |address: &IpAddr| {
+        Family::of(*address) == family && host.source_towards(*address).is_some_and(|source| own.contains(&source))
+    };
+    let mut strangers = Vec::from_iter(INTERNET.into_iter().filter(is_usable));
+    if strangers.is_empty() {
+        strangers.extend(own.iter().filter_map(|address| find_lan_stranger(host, *address)).find(is_usable));
+    }
+    strangers
+}
+
+/// Returns the last address of the LAN in which the host has the address `own`. Returns `None` for cnm's links and for
+/// bridges, most of which lead to containers or virtual machines.
+pub(super) fn find_lan_stranger(host: &Namespace, own: IpAddr) -> Option<IpAddr> {
+    let link = host.link_with(own)?;
+    if is_shared_group(link.group) || is_endpoint_group(link.group) || matches!(link.kind, LinkKind::Bridge { .. }) {
+        return None;
+    }
+    let (_, subnet) = host.addresses.iter().find(|(_, address)| address.addr() == own)?;
+    subnet.hosts().next_back().filter(|last| host.link_with(*last).is_none())
+}

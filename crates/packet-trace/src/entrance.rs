@@ -1,0 +1,75 @@
+//! The link and the MAC addresses with which an injected packet arrives. Firewall rules can match both.
+
+use std::net::IpAddr;
+
+use cni::Error;
+use linux::neighbour::{Entry, ListedEntry};
+use linux::{Injector, Linux};
+use model::{Kernel, Link, LinkKind, Mac};
+
+use crate::namespace::{Namespace, find_neighbour};
+
+/// The point at which an injected packet enters a network namespace.
+#[derive(Debug, Clone, Copy)]
+pub struct Entrance<'a> {
+    /// The interface that routes the packet.
+    pub device: &'a Link,
+    /// The port at which the frame arrives, if `device` is a bridge.
+    pub port: Option<&'a Link>,
+    /// The sender's MAC address, if it is known.
+    pub sender: Option<Mac>,
+}
+
+impl<'a> Entrance<'a> {
+    /// Returns the entrance for the packets that another `machine` sends to `device`. The neighbour and forwarding
+    /// `entries` say which MAC address the last router has, and behind which bridge port it is.
+    pub(crate) fn of_machine(
+        namespace: &'a Namespace,
+        entries: &[ListedEntry],
+        device: &'a Link,
+        machine: IpAddr,
+    ) -> Result<Self, Error> {
+        let next_hop = namespace.route_to(machine)?.and_then(|route| route.gateway).unwrap_or(machine);
+        let of_device = Vec::from_iter(entries.iter().filter(|listed| listed.link == device.index).copied());
+        let sender = find_neighbour(&of_device, next_hop);
+
+        // A port of a VLAN-aware bridge may expect tagged frames, so there the packet arrives at the bridge itself.
+        let mut port = None;
+        if let (Some(mac), LinkKind::Bridge { vlan_filtering: false }) = (sender, &device.kind) {
+            let learned = entries.iter().filter(|listed| listed.entry == Entry::Port { mac });
+            port =
+                learned.filter_map(|listed| namespace.links.get(&listed.link)).find(|link| link.master == device.index);
+        }
+        Ok(Self { device, port, sender })
+    }
+
+    /// Returns the link at which the packet is injected.
+    pub(crate) fn link(&self) -> &'a Link {
+        self.sender.and(self.port).unwrap_or(self.device)
+    }
+
+    pub(crate) fn inject(&self, injector: &mut Injector, packet: &[u8]) -> Result<(), Error> {
+        match (self.port, self.sender, self.device.mac) {
+            (Some(port), Some(from), Some(to)) => injector.inject_frame(port, &Injector::frame(from, to, packet))?,
+            _ => injector.inject(self.device, self.sender, packet)?,
+        }
+        Ok(())
+    }
+
+    /// Moves the entrance past the rate limit of a bridge port. Returns `None` if `device` itself has a rate limit.
+    ///
+    /// A rate limit for incoming packets is a queue on an ifb device. A probe could wait there until the trace has
+    /// ended, and then nothing would stop it.
+    pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
+        if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
+            return Ok(Some(self));
+        }
+        let mut kernel = Linux::open(None)?;
+        if let Some(port) = self.port
+            && kernel.qdiscs(port.index)?.ingress.is_some()
+        {
+            self.port = None;
+        }
+        Ok(kernel.qdiscs(self.device.index)?.ingress.is_none().then_some(self))
+    }
+}
