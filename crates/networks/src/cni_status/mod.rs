@@ -5,7 +5,6 @@ pub(crate) mod host_addresses;
 pub(crate) mod unknown_keys;
 
 use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
-use firewall_settings::FirewallSettings;
 use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::runtime::{ContainerVariables, Runtime};
 use serde_json::{Value, json};
@@ -14,7 +13,6 @@ use system::process::is_root;
 use crate::cni_status::host_addresses::check_host_addresses;
 use crate::new_network::options::name_option;
 use crate::privileges::require_root;
-use crate::properties::forwarding_device;
 
 /// Checks that a network and this host are ready for new containers.
 ///
@@ -26,10 +24,6 @@ use crate::properties::forwarding_device;
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
-    // If the host routes the network's packets, its firewall settings must be valid. They are read only to check that.
-    if is_root() && forwarding_device(network).is_some() {
-        FirewallSettings::read()?;
-    }
     check_host_addresses(network)?;
     Ok(has_status)
 }
@@ -38,7 +32,7 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 /// support STATUS, or if the user is not root.
 ///
 /// # Errors
-/// The error of the first plugin that is not ready.
+/// The first invalid configuration, or else the error of the first plugin that is not ready.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
@@ -47,17 +41,19 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
         require_root()?;
     }
     let mut all_called = true;
+    let mut errors = Vec::new();
     for plugin in &network.plugins {
         match request_of_1_1_0(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
                 // Also ask for the problems that let ADD succeed, but limit the containers' connectivity.
                 request[ALL_PROBLEMS] = true.into();
-                runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
+                let status = runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default());
+                errors.extend(status.err());
             }
             _ => all_called = false,
         }
     }
-    Ok(all_called)
+    errors.into_iter().min_by_key(|error| !is_invalid_configuration(error)).map_or(Ok(all_called), Err)
 }
 
 /// Builds a plugin's request for GC or STATUS.

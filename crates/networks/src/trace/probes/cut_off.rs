@@ -33,7 +33,8 @@ pub(super) fn explain(
     let family = Family::of(subnet.addr());
     let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
     let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
-    let is_forbidden = FirewallSettings::read()?.allows_rules_in(&format!("table {table}")) == Some(false);
+    let is_forbidden =
+        FirewallSettings::read().unwrap_or_default().allows_rules_in(&format!("table {table}")) == Some(false);
     let is_by_default = is_by_default(cause)?;
 
     let lost = if cause.is_for_reply { "a reply" } else { "a new connection" };
