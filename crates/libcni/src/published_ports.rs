@@ -5,12 +5,13 @@
 //! container, repairing an old container would undo a later change of the key.
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, process, thread};
 
 use cni::json::{Json, Node};
 use model::ACCEPT_PUBLISHED_PORTS;
+use system::file::{self, Access, Durability};
 
 use crate::cache::Cache;
 use crate::configuration::{Directory, NetworkConfig, read_directory};
@@ -102,9 +103,11 @@ pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<
     if value.as_ref() == saved_value && !record.exists() {
         return;
     }
+    let content = value.unwrap_or(Json::Null).pretty();
+    // Several threads and processes may repair containers of the same network.
+    let temporary = Path::new(APPLIED_VALUES).join(format!(".{}-{:?}", process::id(), thread::current().id()));
     // Ignore errors: a full or read-only /run must not stop the repair.
-    let _ = fs::create_dir_all(APPLIED_VALUES);
-    let _ = fs::write(record, value.unwrap_or(Json::Null).pretty());
+    let _ = file::replace(&record, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
 }
 
 fn record_path(network: &NetworkConfig) -> PathBuf {

@@ -104,7 +104,8 @@ pub fn repair(
     for plugin in &network.plugins {
         // Do not restore published ports after the repair of `firewall` has failed: its outdated accept rules could
         // expose a port that should be closed.
-        if has_firewall_failed && plugin.kind() == PluginKind::Portmap {
+        if has_firewall_failed && plugin.kind() == PluginKind::Portmap && may_drop_by_default() {
+            report.errors.push(Error::config("published ports are not restored until the error above is corrected"));
             continue;
         }
 
@@ -160,6 +161,12 @@ pub fn repair(
     Ok(report)
 }
 
+/// Whether another program's chain drops forwarded packets by default, or that cannot be found out. Without such a
+/// chain, accept rules have no effect.
+fn may_drop_by_default() -> bool {
+    !netfilter::HostFirewall::new(linux::is_own_address).default_drop_chains().is_ok_and(|chains| chains.is_empty())
+}
+
 /// Moves `firewall` before `portmap`, so that ports which must stay closed are never open during the repair.
 fn put_firewall_before_portmap(network: &mut NetworkConfig) {
     let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
@@ -188,7 +195,9 @@ fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
 /// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.
 fn has_foreign_ipam(plugin: &Plugin) -> bool {
     let kind = plugin.ipam().and_then(|ipam| ipam.kind());
-    kind.is_some_and(|kind| !matches!(kind, PluginKind::Dhcp | PluginKind::HostLocal | PluginKind::Static))
+    kind.is_some_and(|kind| {
+        !matches!(kind, PluginKind::Dhcp | PluginKind::HostLocal | PluginKind::HostLocalIpam | PluginKind::Static)
+    })
 }
 
 /// Returns the reason, for the user, why an attachment that cnm does not recognise as its own was not checked.

@@ -249,6 +249,9 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
         return format!("remove what is left of it: cnm prune {}", quote(network));
     }
     // `cnm connect` and cnitool give sandboxes ids with this prefix. Other ids are taken to be a runtime's containers.
+    if firewall_settings::FirewallSettings::read().is_err() {
+        return format!("correct {}, and repeat the repair", firewall_settings::FILE);
+    }
     if !container_id.starts_with("cnitool-") {
         return "restart the container".into();
     }

@@ -162,6 +162,7 @@ fn isolation_returns_while_the_settings_are_invalid() {
     site.outside.assert_reaches("10.80.0.2");
     site.host.assert_refuses("repair", SETTINGS);
     site.outside.assert_cannot_reach("10.80.0.2");
+    assert!(site.is_open_to(BANNED), "no chain drops by default, so the settings cannot close the port");
 }
 
 #[test]
