@@ -195,10 +195,12 @@ impl<'kernel> Session<'kernel> {
         }
     }
 
-    /// Whether ADD may skip a sysctl that it cannot write. Only optional sysctls may be skipped.
+    /// Whether ADD may skip a sysctl that it cannot write. The sysctl must be optional, and one of these must apply:
     ///
-    /// On the host, a sysctl such as `accept_ra` protects against containers, so it is skipped only if its link has
-    /// IPv6 disabled. `accept_dad` is always skipped, because it only speeds up the first connection.
+    /// - The sysctl is in the sandbox.
+    /// - The sysctl is `accept_dad`, which only speeds up the first connection.
+    /// - The sysctl's link has IPv6 disabled. With IPv6, the host needs sysctls like `accept_ra` as protection against
+    ///   containers.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         if !sysctl.optional {
             return Ok(false);

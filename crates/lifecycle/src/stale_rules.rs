@@ -1,8 +1,9 @@
 //! Finds and deletes *stale* firewall rules: rules whose owner does not exist, for example after a saved ruleset was
 //! restored. A rule's *owner* is the network, endpoint, container or subnet for which the rule was created.
 //!
-//! cnm recognises its endpoints by the marks (group and alias) on their links. An endpoint of another project's driver
-//! has no mark, so it is assumed to exist as long as the host has a link that could belong to it.
+//! cnm recognises its endpoints by the marks (group and alias) on their links. Other projects' plugins set no such
+//! marks, so an endpoint that they have created is assumed to exist as long as the host has a link that could belong to
+//! it.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -86,8 +87,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
         let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
-        // Without an interface or address, there is no place to look for the owner, so its rules stay. A network needs
-        // neither, because its links have marks.
+        // Without an interface or address, there is no place to look for the rule's container, so the rule stays. A
+        // network's rules need neither, because the network's links are found by their group and alias.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -120,7 +121,7 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
 struct Marks {
     /// The tags in the links' aliases. A tag is a pair of hashes that identifies a network and an endpoint.
     tags: HashSet<OwnerTag>,
-    /// The hashes of the networks in the tags.
+    /// The hashes of the network names that occur in the links' aliases.
     networks: HashSet<String>,
     /// Each endpoint's link group and container id. The id is `None` if the alias was truncated; the endpoint may then
     /// belong to any container.
@@ -145,7 +146,7 @@ impl Marks {
         }
     }
 
-    /// Whether any link is marked as belonging to the rule owner `id`.
+    /// Whether the group or alias of any link shows that the network, endpoint or container `id` exists.
     fn has(&self, id: &RuleOwnerId) -> bool {
         match id {
             RuleOwnerId::Network(name) => {
@@ -176,8 +177,10 @@ fn find_device<'a>(
     rule_owner: &RuleOwner,
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
-        // A network needs no device: only cnm's drivers create its shared rules, and they mark their links. A subnet
-        // needs no device if newer rules have replaced its rules.
+        // There is no link to examine in three cases:
+        // - The owner is a network. The groups and aliases of all links already show whether it exists.
+        // - The owner is a subnet whose rules were replaced by newer rules.
+        // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
         (_, None, Some(address)) => {
@@ -187,7 +190,8 @@ fn find_device<'a>(
     })
 }
 
-/// Whether a rule owner's container may be attached to `device`, although no link has the owner's mark.
+/// Whether the container for which a rule was created may still be attached to `device`, although no link's group or
+/// alias names the rule's owner. For example, another project's plugin may have attached the container.
 fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
@@ -217,7 +221,7 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
                         || port.alias.contains("[?]")
                 })
         }
-        // Ignore the network's name: Multus passes different names to the driver and to the chained plugins.
+        // Ignore the network's name: Multus passes different names to the main plugin and to the chained plugins.
         (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
             OwnerTag::read(alias).is_none_or(|port_tag| port_tag.endpoint == tag.endpoint)
         }
@@ -228,10 +232,10 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
     }
 }
 
-/// Whether a port of a bridge may lead to a container of another project's driver.
+/// Whether a bridge port may lead to a container that another project's CNI plugin has attached.
 fn may_be_foreign_endpoint(port: &Link) -> bool {
     // A port with cnm's link group but no alias belongs to an unfinished ADD. It owns no rules, because ADD sets the
-    // alias first.
+    // alias before it installs rules.
     let is_cnm_endpoint =
         OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
     !is_cnm_endpoint && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))

@@ -113,8 +113,8 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
 /// Creates or replaces a static entry of the link `index`. It does not expire, but a bridge changes it if the MAC
 /// address appears on another port.
 pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
-    // The kernel cannot replace entries for broadcasts, because there are several. Appending an existing entry is no
-    // error.
+    // A VXLAN device has one broadcast entry per remote host, all with the same MAC address. The kernel cannot replace
+    // such an entry, so append it. Appending an existing entry is no error.
     let add = if matches!(entry, Entry::Tunnel { mac: BROADCAST, .. }) { flags::APPEND } else { flags::REPLACE };
     write(batch, RTM_NEWNEIGH, flags::CREATE | add, index, entry, origin);
 }

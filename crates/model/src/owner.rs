@@ -161,7 +161,8 @@ impl Owner {
         }
     }
 
-    /// Returns the comment of a firewall rule or element: the tag, then the human-readable names, at most 128 bytes.
+    /// Returns the comment of a firewall rule or set element: the attachment's hashes (`OwnerTag`), then the
+    /// human-readable names, at most 128 bytes.
     ///
     /// The reference plugins write the same text for masquerading with nftables. So cnm's DEL deletes their rules, and
     /// vice versa.
@@ -181,8 +182,8 @@ impl Owner {
         cut(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link: the tag, the addresses, then the names, at most 255
-    /// bytes.
+    /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link: the attachment's hashes (`OwnerTag`), the
+    /// addresses, then the names, at most 255 bytes.
     ///
     /// DEL reads the addresses from the alias if the runtime does not pass prevResult. [`Owner::of_alias`] reads the
     /// names.

@@ -7,7 +7,7 @@ use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
-    /// Returns `comment` with the marker for objects from an earlier release inserted after its tag.
+    /// Returns `comment` with the words "from an older version" inserted after its leading hashes.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(TAG_LENGTH) {

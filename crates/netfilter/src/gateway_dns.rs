@@ -17,8 +17,8 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The table on the host. Its name differs from the table in sandboxes, because a container with nested container
-/// networks needs both.
+/// The table on the host. Its name differs from the DNS table in sandboxes: if cnm runs inside a container, that
+/// network namespace is both a host and a sandbox, and has both tables.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];

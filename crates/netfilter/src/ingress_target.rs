@@ -8,8 +8,8 @@ use model::{Family, IngressTarget, KernelError, ingress_addresses};
 
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, TableFamily};
 
-/// Returns the table for a link in the sandbox. It is not `inet cnm`, because a container may have container networks
-/// of its own.
+/// Returns the table for a link in the sandbox. It is not named `inet cnm`, because a cnm that runs inside the
+/// container would use that name.
 fn table(link: &str) -> Table {
     Table::read(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
 }

@@ -253,8 +253,10 @@ impl VxlanEndpoint {
         let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));
         let mut rules = Vec::new();
         // Accept VXLAN packets even if this node uses only direct routes: while the cluster changes its routing mode,
-        // other nodes may still use the tunnel. This is safe only for IPv4, where a pod cannot pose as its node,
-        // because the kernel does not forward packets that have a local source address.
+        // other nodes may still use the tunnel.
+        //
+        // Make this exception only for IPv4. A pod could forge its node's source address, and the kernel refuses to
+        // forward such a packet only in IPv4.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

@@ -12,8 +12,8 @@ use system::grace_period::ParkedSocket;
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// A second reference to the socket, which `drop` creates. This field must come after `socket`, so that closing
-    /// `socket` does not release the last reference.
+    /// A second reference to the socket, which `drop` creates. Releasing the last reference is the slow step. Fields
+    /// are dropped in order, so this field must come after `socket`.
     parked: Option<ParkedSocket>,
 }
 

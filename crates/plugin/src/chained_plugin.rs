@@ -81,8 +81,9 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let owner = call::owner(request);
-        // This plugin's DEL may have run just before the repair. So first record what the repair may restore, for the
-        // driver's DEL to remove.
+        // A runtime may be deleting this container, and may already have called this plugin's DEL. Restored objects
+        // would then stay forever. So first record them for the DEL of the main plugin, such as `bridge`, which runs
+        // last.
         repaired::record(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }

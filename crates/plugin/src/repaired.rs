@@ -1,8 +1,9 @@
 //! Makes sure that objects which a chained plugin's REPAIR has restored are deleted with their endpoint.
 //!
 //! The chained plugin's DEL can miss them: it may have run just before the repair, or the runtime may call the
-//! reference plugin of that name. But the driver's DEL runs last, and the driver is always cnm's. So REPAIR first
-//! writes the plugin's [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC execute them.
+//! reference plugin of that name. But the *driver* (the main plugin, such as `bridge`) of a repaired endpoint is always
+//! cnm's, and its DEL runs last. So REPAIR first writes the plugin's [`Cleanup`]s into a file of the endpoint, and the
+//! driver's DEL and GC execute them.
 //!
 //! The first line of a file is the container id and the interface name. Each other line is a cleanup.
 
@@ -26,8 +27,9 @@ const TEMPORARY: &str = "new";
 
 /// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // cnm's Kubernetes pod has a private /run, into which only the host's lock files are mounted. The host would not
-    // see a file there, so use /run only if it is on the same file system as the host lock.
+    // The DEL that reads the file runs on the host. cnm's Kubernetes pod has a private /run, into which only the host's
+    // lock files are mounted, so DEL would not see a file there. /run counts as the host's if it is on the same file
+    // system as the host lock.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {

@@ -158,15 +158,15 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, KernelError> {
 /// # Errors
 /// If another process holds the lock for more than 30 seconds.
 pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
-    // Reuse the network locks. This lock's name cannot be a network's name, because it contains a space.
+    // Use the networks' lock file. The name `zone …` cannot collide with a network's name, which never contains a
+    // space.
     lock_network(&format!("zone {name}"), LockMode::Exclusive)
 }
 
-/// Locks an endpoint, so that its repair and the DEL of its driver do not overlap. The lock is released when the
-/// returned file is closed.
+/// Locks an endpoint, so that a repair does not overlap with the DEL that deletes the endpoint's interface. The lock is
+/// released when the returned file is closed.
 ///
-/// # Errors
-/// If another process holds the lock for more than 30 seconds.
+/// # Errors If another process holds the lock for more than 30 seconds.
 pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
     // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
     open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))

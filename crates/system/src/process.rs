@@ -373,8 +373,8 @@ pub fn inherited_descriptor(number: RawFd) -> io::Result<OwnedFd> {
 pub fn take_inherited_descriptors() -> Vec<OwnedFd> {
     let names = crate::file::file_names(Path::new("/proc/self/fd")).unwrap_or_default();
     let numbers = names.iter().filter_map(|name| name.parse::<RawFd>().ok()).filter(|number| *number > 2);
-    // SAFETY: the calls take numbers. Everything that Rust opens has FD_CLOEXEC, so nothing owns a descriptor without
-    // it.
+    // SAFETY: these fcntl(2) calls take no pointers. Rust opens every descriptor with FD_CLOEXEC. So a descriptor
+    // without that flag is inherited, and no other value owns it.
     let take = |number| unsafe {
         (libc::fcntl(number, libc::F_GETFD) == 0).then(|| {
             libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);

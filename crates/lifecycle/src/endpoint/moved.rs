@@ -18,8 +18,8 @@ use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
 pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
-    // The lock keeps other ADDs from moving a link at the same time. So if a link on the host has an alias that names
-    // an attachment, the alias is stale and the link can be reused.
+    // ADD writes its attachment into the link's alias, and then moves the link, both under this lock. So while this
+    // call has the lock, such an alias on a host link cannot come from a running ADD, and the link is free.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
@@ -139,8 +139,10 @@ fn restore(kernel: &mut dyn Kernel, link: &Link, settings: &HostSettings) -> Res
     Ok(apply_in_order(kernel, changes)?)
 }
 
-/// Applies changes on the host one by one, and stops at the first error. So a link is never left changed without the
-/// alias from which it can be restored.
+/// Applies changes on the host one by one, and stops at the first error.
+///
+/// A link's alias stores its original settings, so callers set the alias first and remove it last. A batch would
+/// continue after an error, and could leave a changed link without that alias.
 fn apply_in_order(kernel: &mut dyn Kernel, changes: impl IntoIterator<Item = Change>) -> Result<(), KernelError> {
     changes.into_iter().try_for_each(|change| kernel.apply(Netns::Host, &[change]).into_iter().collect())
 }

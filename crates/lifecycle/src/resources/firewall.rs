@@ -41,9 +41,9 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     if intents.is_empty() {
         return Ok(());
     }
-    // With `may_wait`, a host port that is in use is accepted, and the container gets the port after the current
-    // holder's DEL. But if the holder's rules are stale, that DEL never comes. So try without `may_wait` first: a
-    // conflict then triggers the deletion of stale rules.
+    // With `may_wait`, a host port that another container has published is no conflict: this container gets the port
+    // after the other container's DEL. But if the other container is already gone, that DEL never comes. So try without
+    // `may_wait` first: a conflict then triggers the deletion of stale rules.
     let mut without_waiting = intents.to_vec();
     for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {

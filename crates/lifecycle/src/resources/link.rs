@@ -47,8 +47,8 @@ pub(super) fn ensure(
     Ok(())
 }
 
-/// Fails if one of the network's links exists and cannot be used. Called before the first of them is changed, because
-/// endpoints may use them.
+/// Fails if one of the network's links exists and cannot be used. ADD checks all links before it changes any, so that a
+/// refused configuration does not disturb running containers.
 pub(super) fn check_existing(
     session: &mut Session<'_>,
     network: &str,

@@ -60,7 +60,9 @@ impl<D: Driver> Verbs<'_, D> {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let port = on_host::check(session, owner, link, previous, interface, scope)?;
-                // Only cnm requests this scope. A runtime's CHECK must not fail because of an outdated alias.
+                // Check that the veth's alias lists the network's links that other programs have created. An outdated
+                // list must not fail a runtime's CHECK, so check it only in `Scope::Host`, which only cnm itself
+                // requests.
                 if scope == Scope::Host {
                     check_foreign_links(session, &port, &network)?;
                 }

@@ -85,8 +85,8 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Delete the link explicitly, because a veth disappears only some time after its socket is closed. Ignore
-        // errors: closing `self.file` deletes the link in any case.
+        // Closing `self.file` deletes the link, too, so errors can be ignored. But a veth would disappear only some
+        // time later, so delete the link explicitly.
         let header = header(0, self.index, 0, 0);
         let _ = send(&mut self.sockets, |batch| {
             batch.message(libc::RTM_DELLINK, flags::ACK, &header);

@@ -59,8 +59,8 @@ pub enum LinkLifetime {
     /// Until GC finds no valid attachment, like the reference plugin's bridge.
     #[default]
     UntilGc,
-    /// Until the last endpoint is removed. ADD holds the host lock (shared), so that a concurrent DEL does not delete
-    /// the links under it. The links cannot belong to two networks.
+    /// Until the last endpoint is removed. Two networks cannot share such links. ADD holds the host lock in shared
+    /// mode, so that a concurrent DEL cannot delete the links before the new endpoint exists.
     UntilLastEndpoint,
 }
 

@@ -4,9 +4,11 @@ use cni::{AddResult, Interface};
 
 use crate::{Host, KernelError, LinkName, Owner};
 
-/// Returns whether a cnm driver has attached the container, judging by the host-side veth's name in `prevResult`.
-/// Chained plugins may share firewall rules between containers only in that case, because other drivers would not
-/// delete the shared rules with the last endpoint.
+/// Returns whether one of cnm's plugins has created the container's interface, judging by the host-side veth's name in
+/// `prevResult`.
+///
+/// Only then may chained plugins share firewall rules between containers. The plugin that has created the interfaces
+/// must delete the shared rules with the network's last endpoint, and other projects' plugins do not.
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();

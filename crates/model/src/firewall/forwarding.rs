@@ -16,8 +16,9 @@ pub struct Forwarding {
     pub addresses: Vec<IpNet>,
     /// Name of the host's interface by which the container's packets enter and leave the host: the bridge.
     pub device: Option<String>,
-    /// Whether all endpoints of the network share rules that accept the network's subnets. This requires a cnm driver,
-    /// whose DEL deletes the rules with the last endpoint. If false, the attachment has rules for its own addresses.
+    /// Whether all endpoints of the network share rules that accept the network's subnets. This requires that the main
+    /// plugin, such as `bridge`, is cnm's, because its DEL deletes the rules with the last endpoint. If false, the
+    /// attachment has rules for its own addresses.
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,

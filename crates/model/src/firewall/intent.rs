@@ -198,7 +198,8 @@ pub enum ControlPlane {
 
 /// The plugin to which firewall rules belong.
 ///
-/// All plugins of a chain have the same owner, so the owner alone does not say whose DEL deletes a rule.
+/// A rule's `Owner` names only the attachment, which is the same for all plugins of a conflist. This value says which
+/// plugin's DEL deletes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PluginRules {
     /// The driver, for example `bridge`.

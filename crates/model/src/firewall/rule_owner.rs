@@ -69,8 +69,8 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // The tag marks a network's shared rule, but its hash does not match the name in the comment. So the name
-            // was truncated, and the network cannot be identified.
+            // An endpoint hash of all zeros means that the rule belongs to a whole network. But the network hash does
+            // not match the name in the comment. So the name was truncated, and the network cannot be identified.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }

@@ -106,8 +106,9 @@ pub(crate) fn delete_without_target(
                 _ if !PROTOCOLS.contains(&protocol) => false,
                 // The connection was not redirected: it began while the port had no container.
                 address if address == flow.to => own_addresses.contains(address)?,
-                // This process does not know the destination. If it is an ingress address (a container on another
-                // host), a previous `overlay-agent` process has chosen it, so the entry is stale.
+                // The destination is in neither `earlier` nor `wanted`. Only `overlay-agent` redirects to ingress
+                // addresses (aliases of containers on other hosts), so such an entry is left from a previous agent
+                // process.
                 address => is_ingress_address(address),
             };
             if is_misdirected {

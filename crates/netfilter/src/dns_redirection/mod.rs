@@ -15,7 +15,8 @@ use crate::wire::{
     TableFamily, Value,
 };
 
-/// The table in the sandbox. It is not `inet cnm`, because a container may have container networks of its own.
+/// The table in the sandbox. It is not named `inet cnm`, because a cnm that runs inside the container would use that
+/// name.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-resolver" };
 /// The base chain that matches DNS queries. It has the same name with either [`DnsMethod`].
 const CHAIN: &str = "redirect-dns";
@@ -107,9 +108,11 @@ impl DnsRedirection {
             }
         }
 
-        // Empty `steps` mean here that the rules are missing, incomplete or use the other method, so rebuild the table.
-        // Stateless rules contain the addresses, so every change rebuilds them, too. Only the NAT maps are updated in
-        // place, which keeps the connections.
+        // Rebuild the whole table in two cases:
+        // - `steps` is empty, which here means that the rules are missing, incomplete or use the other method.
+        // - The method is stateless. Its rules contain the addresses, so updating the maps is not enough.
+        //
+        // In all other cases, `steps` only updates the NAT maps, which keeps the connections.
         if steps.is_empty() || method == DnsMethod::Stateless {
             steps.clear();
             if self.method.is_some() {

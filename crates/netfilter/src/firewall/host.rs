@@ -126,8 +126,9 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&versions) {
             if table == INET {
-                // Upgrade the accept rules before the table, so that the next call repeats both after SIGKILL. Ignore
-                // errors: they would fail the DEL of every network, and CHECK reports rules that stay outdated.
+                // Upgrade cnm's rules in other programs' firewalls first. If this process is killed, the table is then
+                // still outdated, so the next call repeats both upgrades. Ignore errors: they would fail the DEL of
+                // every network, and CHECK reports rules that stay outdated.
                 let _ = upgrade_accepts(nft);
             }
             upgrade::upgrade(nft, table)?;
@@ -201,7 +202,8 @@ impl HostFirewall {
         self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // A subnet whose chains come from a saved ruleset counts as new, because iptables-legacy may lack its rules.
+        // Existing nftables chains normally imply that the subnet has its rules in iptables-legacy, too. But `nft -f`
+        // restores only the nftables part, so a subnet with restored chains counts as new.
         let is_new = installed.has_new_chains || installed.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
@@ -252,8 +254,8 @@ impl HostFirewall {
         self.has_met_loaded_rules |= installed.had_loaded_owners;
     }
 
-    /// Corrects the accept rules in other programs' tables if `compare` has found differences. A normal ADD corrects
-    /// them only for a new subnet, because it has to list all chains.
+    /// Corrects cnm's accept rules in other programs' nftables tables if `compare` has found differences. The
+    /// correction needs a slow dump of all chains, so a normal ADD does it only for a new subnet.
     pub(crate) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());

@@ -79,9 +79,11 @@ impl Firewall for HostFirewall {
         }
 
         // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
-        // of the map `chain_users`, which records who needs each chain. So search only after a sign of change: a
-        // conflict, a new entry in that map, a restored ruleset, a difference that `compare` has found, or a changed
-        // `acceptPublishedPorts`.
+        // of the map `chain_users`, which records who needs each chain. So search only after a sign of change:
+        // - Installing the rules has met a conflict, or has added an entry to `chain_users`.
+        // - The chains were restored from a saved ruleset.
+        // - `compare` has found a difference.
+        // - `acceptPublishedPorts` has changed.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
@@ -116,8 +118,9 @@ impl Firewall for HostFirewall {
         let intents = self.with_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
-        // Compare masquerading, ports and forwarding separately. For each of them, the reference plugins' rules count
-        // as complete, because the container may have started before cnm was installed.
+        // A container that started before cnm was installed has the reference plugins' rules for masquerading, ports
+        // and forwarding. Compare these three features separately, so that each can accept such rules in place of
+        // cnm's.
         let (masquerading, rest): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut rest): (Vec<Intent>, Vec<Intent>) =

@@ -218,8 +218,9 @@ impl HostFirewall {
         self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 
-    /// Deletes the forwarding rules of the selected endpoints. `has_elements` says whether `inet cnm` has elements for
-    /// them, and `programs` lists the variants of iptables that may have rules.
+    /// Deletes the forwarding rules of the selected endpoints. `has_elements` says whether a set in `inet cnm` lists
+    /// these endpoints as users of forwarding chains, and `programs` lists the variants of iptables that may have
+    /// rules.
     fn delete_forwarding(
         &mut self,
         network: &str,

@@ -72,8 +72,9 @@ impl ForwardChain {
 
     /// Whether the chain can get native nftables rules from cnm: it belongs to neither iptables nor firewalld.
     ///
-    /// Newer versions of firewalld refuse foreign rules, so cnm uses a zone instead. firewalld's second table,
-    /// `firewalld_policy_drop`, is meant to drop everything during a reload and in panic mode.
+    /// Newer versions of firewalld let no other program add rules to their table, so cnm uses a zone instead.
+    /// firewalld's second table, `firewalld_policy_drop`, is meant to drop everything during a reload and in panic
+    /// mode.
     pub(crate) fn takes_rules(&self) -> bool {
         !self.table.name.starts_with(FIREWALLD.name) && !self.is_of_iptables()
     }
@@ -106,8 +107,8 @@ fn read_chain(
 /// for their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// Returns a message for each chain whose accept rules differ, and the steps that correct them. This lists all
-/// chains, so only the first ADD in a subnet does it.
+/// Returns a message for each chain whose accept rules differ, and the steps that correct them. This needs a slow dump
+/// of all chains, so normally only the first ADD in a subnet does it.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
         return Ok(Default::default());

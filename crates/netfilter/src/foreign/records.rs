@@ -167,8 +167,8 @@ pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     policy.into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
 }
 
-/// Returns an endpoint's element in the set `firewall_owners`. The element tells DEL that the endpoint itself owns
-/// chains, and not only its network.
+/// Returns an endpoint's element in the set `firewall_owners`. Forwarding chains usually belong to a whole network. The
+/// element tells DEL that this endpoint has registered chains for itself, which DEL must release.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }

@@ -101,7 +101,8 @@ impl HostFirewall {
     /// Adds the subnets and interfaces that the last `install` needs to their firewalld zone, unless cnm has already
     /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // If `compare_zone` has found a member missing from its zone, do not trust the set elements.
+        // The set `firewalld_subnets` records what cnm has added to a zone. If `compare_zone` has found a subnet or
+        // interface missing from its zone, that record is wrong, so call firewalld regardless.
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
@@ -182,8 +183,10 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Replace an element that `nft -f` has restored: it lacks the writer mark, cnm's private user data. If the
-        // member is needed, also delete its "leaving" elements, which cancels the pending removals.
+        // Delete two kinds of elements from `firewalld_subnets`:
+        // - A copy of `new` that `nft -f` has restored. It lacks cnm's private user data (`has_writer_mark`), and ADD
+        //   does not trust such an element.
+        // - The records of pending removals from a zone, if the subnet or interface is still needed.
         let is_loaded = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_loaded(other));
         elements.retain(|other| is_loaded(other) || is_needed && Leaving::parse(other).is_some());
@@ -208,12 +211,12 @@ pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[
     Ok(())
 }
 
-/// Whether an element of [`ZONED`] is for the member.
+/// Whether an element of the set `firewalld_subnets` is for this subnet or interface.
 fn is_of(element: &Element, member: &Member) -> bool {
     element.key[4..] == zoned_element(0, member).key[4..]
 }
 
-/// Returns the elements of [`ZONED`] for a member.
+/// Returns the elements of the set `firewalld_subnets` for a subnet or interface.
 fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelError> {
     let mut elements = nft.elements(&[&ZONED])?;
     elements.retain(|element| is_of(element, member));

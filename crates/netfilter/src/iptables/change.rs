@@ -61,8 +61,10 @@ impl Change {
         }
     }
 
-    /// Returns the script for `iptables-restore`. Each table is committed separately. `raw` comes before `nat`, because
-    /// cnm's rules in `raw` drop packets that must not be redirected.
+    /// Returns the script for `iptables-restore`.
+    ///
+    /// The tables take effect one after another. `raw` comes before `nat`, so that the DNAT rules are never active
+    /// without the rules in `raw`, which drop packets that must not be redirected.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
         let lines =

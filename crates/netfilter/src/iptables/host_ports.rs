@@ -130,8 +130,9 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // ADD for the container's other networks must know if this network gives it no default route. That is stored in
-        // the loopback rule's iptables comment (`NO_DEFAULT_ROUTE`), so add the rule if the loop has not added it.
+        // ADD for the container's other networks must know if this network gives the container no default route. The
+        // loopback rule's comment (`NO_DEFAULT_ROUTE`) stores this fact. So add that rule even if the loop above has
+        // not needed it.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }
@@ -186,7 +187,8 @@ impl<'a> Planner<'a> {
         let other_networks = self.other_networks(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
-        // If containers compete for a port, the first jump wins. So keep the existing jumps in their place.
+        // If several containers publish the same port, the first jump in `CNI-HOSTPORT-DNAT` wins. Creating this
+        // container's jumps again could change the winner, so keep them and rewrite only its chain.
         if other_networks.is_taken && tables.missing(self.jumps())?.is_empty() {
             let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
             changes.push(Change::Flush(NAT, self.chain.clone()));
@@ -219,8 +221,9 @@ impl<'a> Planner<'a> {
             rules.extend(from_device.map(again));
         }
 
-        // Add jumps with `-i <interface>`, so that this network's clients reach the container's address in this
-        // network. Without a default route here, the container may get another network later.
+        // If the container publishes the port on several networks, this network's clients must reach its address in
+        // this network. Jumps with `-i <interface>` ensure that. Also add them if this network gives the container no
+        // default route: a network that is connected later may then put its own jump first.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several

@@ -225,9 +225,9 @@ impl SharedChain {
         self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that records that one endpoint needs the chain. With a third-party
-    /// driver, cnm does not learn when a network's last endpoint is deleted, so it records each endpoint instead of the
-    /// network.
+    /// Returns the element of [`CHAIN_OWNERS`] that records that one endpoint needs the chain. If another project's
+    /// plugin creates the interfaces, cnm does not learn when a network's last endpoint is deleted, so it records each
+    /// endpoint instead of the network.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }

@@ -75,8 +75,12 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
 ///
 /// The caller has checked that the running plugin does not need the chain. That alone is no proof, because another
 /// plugin or another subnet of the network may need it. So the chain must also implement an option that this plugin
-/// controls: `acceptPublishedPorts` and `ingressPolicy` for `firewall`; masquerading, isolation and the gateway mode
-/// for a driver. Except for `acceptPublishedPorts`, only a chain from a restored ruleset counts as stale.
+/// controls:
+///
+/// - `firewall` controls `acceptPublishedPorts` and `ingressPolicy`.
+/// - A main plugin, such as `bridge`, controls masquerading, isolation and the gateway mode.
+///
+/// Except for `acceptPublishedPorts`, only a chain from a restored ruleset counts as stale.
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));

@@ -125,7 +125,8 @@ pub(crate) static BASE: Base = Base {
             ),
             // Runs before `ipmasq-postrouting`, because only the first source NAT of a connection counts.
             Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade()),
-            // Runs before all DNAT chains, because the kernel calls no further NAT chain after a redirection.
+            // Drops packets from outside that are addressed to 127.0.0.0/8. This chain must run before all DNAT chains,
+            // because the kernel calls no further NAT chain after a redirection.
             Chain::with_hook(
                 "publish-loopback-prerouting",
                 Hook::nat(HookPoint::Prerouting, -102),

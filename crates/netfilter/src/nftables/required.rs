@@ -227,8 +227,12 @@ impl Required {
         }
     }
 
-    /// Requires the `chains` of the plugin `firewall`. With a cnm driver (`forwarding.shared`), the network owns them.
-    /// Otherwise the endpoint owns them, and is listed in the set `firewall_owners`, so that its DEL searches for them.
+    /// Requires the `chains` of the plugin `firewall`, and records who needs them:
+    ///
+    /// - The network, if a cnm plugin has created the container's interface (`forwarding.shared`). That plugin deletes
+    ///   the chains with the network's last endpoint.
+    /// - Otherwise the endpoint. It is also listed in the set `firewall_owners`, which makes its DEL search for the
+    ///   chains.
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {

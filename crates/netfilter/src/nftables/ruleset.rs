@@ -24,7 +24,7 @@ use crate::nftables::owners;
 use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Table, View};
 
-/// Selects elements by the tag in their comment.
+/// Selects set elements by their owner: the network or endpoint whose hashes (`OwnerTag`) begin the element's comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
 /// The state of the required objects in the kernel, at one generation.
@@ -94,8 +94,9 @@ impl Snapshot {
 
     /// Returns the steps that create a chain, or write its rules again if there are too few.
     ///
-    /// To save time, ADD does not list the rules, but subtracts the known jumps from the chain's use count. Other
-    /// networks' jumps inflate that count, so ADD may miss deleted rules. CHECK lists the rules.
+    /// To save time, ADD estimates the number of rules instead of listing them. The kernel's use count of a chain is
+    /// its rules plus the jumps to it, so ADD subtracts the jumps that it knows. Other networks' jumps make the
+    /// estimate too high, and can hide a deleted rule. CHECK lists the rules.
     fn complete(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
         let ChainSnapshot { wanted, uses: Some(uses) } = chain else { return Ok(chain.wanted.create().collect()) };
         if *uses as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
@@ -155,9 +156,10 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 pub(crate) struct Installed {
     /// Whether a shared chain was missing.
     pub(crate) has_new_chains: bool,
-    /// Whether the element for an owner of a shared chain was missing.
+    /// Whether a network or endpoint was newly registered in `chain_users` as a user of a shared chain.
     pub(crate) has_new_owners: bool,
-    /// Whether the element for an owner came from a [saved ruleset](owners::is_loaded).
+    /// Whether the registration of a network or endpoint in `chain_users` came from a [saved
+    /// ruleset](owners::is_loaded).
     pub(crate) had_loaded_owners: bool,
 }
 
@@ -263,8 +265,9 @@ fn plan_element(
         {
             Ok(Vec::new())
         }
-        // An element without a comment belongs to a shared chain. The existing element jumps to another chain, which
-        // another network may need, so do not replace it.
+        // `wanted` has no comment, which means that it sends an interface's or subnet's packets to a shared chain.
+        // `existing` sends the same packets to a different chain. Another network may need that chain, so report a
+        // conflict.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
@@ -364,7 +367,7 @@ pub(crate) fn delete_elements(nft: &mut Nft, sets: &[&'static Set], select: Sele
     delete_existing(nft, &elements, select)
 }
 
-/// Whether the owner of the element is selected.
+/// Whether `select` accepts the network or endpoint that the set element's comment names.
 pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
     OwnerTag::read(&element.comment).is_some_and(|tag| select(&tag))
 }
@@ -391,7 +394,8 @@ pub(crate) fn delete_owners(
     delete_owner_elements(nft, &|chain_owner| is_of(chain_owner, select), delete_accepts)
 }
 
-/// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only its tag.
+/// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only the `OwnerTag` in its
+/// comment.
 pub(crate) fn delete_owner_elements(
     nft: &mut Nft,
     select: &dyn Fn(&Element) -> bool,
@@ -421,7 +425,8 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
-/// Returns the steps that delete owner elements, and unused chains with their elements and accept rules.
+/// Returns the steps that remove networks or endpoints from `chain_users`. A chain that loses its last user is deleted,
+/// together with the set elements that lead to it and its accept rules in other programs' firewalls.
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,

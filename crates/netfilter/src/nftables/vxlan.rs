@@ -54,7 +54,8 @@ pub(super) struct Senders {
 }
 
 impl Senders {
-    /// Returns the sets of an overlay. Elements need `'static` sets, so the definitions are leaked, once per overlay.
+    /// Returns the sets of an overlay. An `Element` refers to its set by a `&'static Set`, so the definitions are
+    /// leaked, once per overlay.
     pub(super) fn of(overlay: Overlay) -> &'static Self {
         static ALL: Mutex<BTreeMap<Overlay, &'static Senders>> = Mutex::new(BTreeMap::new());
         let new = || {

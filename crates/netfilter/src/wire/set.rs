@@ -299,8 +299,8 @@ pub(crate) struct Element {
     pub(crate) data: Vec<u8>,
     /// The comment, in at most 128 bytes. Empty for no comment.
     pub(crate) comment: String,
-    /// Whether the element has cnm's private user data. nft(8) does not list that data, so an element from a saved and
-    /// reloaded ruleset lacks the mark.
+    /// Whether the element has the private user data by which cnm recognises elements that it has written itself.
+    /// `nft list` omits that data, so this is false for an element that `nft -f` has restored from a saved ruleset.
     pub(crate) has_writer_mark: bool,
 }
 

@@ -26,8 +26,9 @@ pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
             .with_details("list vrf after the plugin that creates the interface"));
     };
 
-    // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If the
-    // link has joined before, they may already be lost, so take them from the description in `port`.
+    // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If an
+    // earlier call has put the link into a VRF, the kernel may have deleted them already. In that case, use the
+    // addresses and routes that `port` lists.
     let (addresses, routes) = if was_port || link.master == vrf {
         (port.addresses.clone(), port.routes.clone())
     } else if link.master == 0 {

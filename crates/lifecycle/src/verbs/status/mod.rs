@@ -81,9 +81,9 @@ impl SampleAdd<'_> {
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(not_available(error)),
-            // Otherwise ignore an error, because the real ADD may still succeed. The sample lease is empty if the
-            // addresses cannot be predicted, and drivers refuse an empty lease. A runtime may also pass more address
-            // ranges to ADD than to STATUS.
+            // Ignore any other error, because the real ADD may get other addresses than the sample and succeed:
+            // - If the addresses cannot be predicted, the sample is empty, which `join` refuses.
+            // - A runtime may pass more address ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
 

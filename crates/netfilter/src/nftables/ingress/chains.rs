@@ -159,7 +159,8 @@ impl PortChain<'_> {
 /// Returns the definition of an anonymous map from hash values to containers. `number` is the map's id within its
 /// transaction. For a port range, the map holds only addresses, without ports.
 fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
-    // Elements need a `'static` set. Cache the definitions, so that each is leaked only once.
+    // An `Element` refers to its set by a `&'static Set`, so a set that is defined at run time must be leaked. Cache
+    // the definitions, so that each is leaked only once.
     static ALL: Mutex<BTreeMap<(Family, bool, u32), &'static Set>> = Mutex::new(BTreeMap::new());
     let value: &[DataType] =
         if family.is_v6() { &[DataType::Ipv6, DataType::Port] } else { &[DataType::Ipv4, DataType::Port] };

@@ -43,8 +43,8 @@ pub(super) static BASE: Base = Base {
 /// The ingress ports that have a container on this host.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
-/// Redirects connections to [`LOCAL_PORTS`] before iptables does. Otherwise Docker's iptables rules would send all
-/// connections to the local container.
+/// Load-balances the ingress ports that also have a container on this host ([`LOCAL_PORTS`]). These chains run before
+/// iptables, where Docker's own DNAT rule for such a port would send all connections to the local container.
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],

@@ -114,8 +114,8 @@ pub(crate) fn install(
     Ok(published)
 }
 
-/// Replaces the entries of the attachment `tag` in `holders` by `wanted`. `holders` lists one host port's entries in
-/// order of precedence.
+/// Replaces one attachment's entries for a host port by `wanted`. `tag` identifies the attachment. `holders` has the
+/// entries of all attachments that publish the port, in order of precedence.
 fn replace_holder(
     holders: &mut Vec<Entry>,
     tag: &OwnerTag,

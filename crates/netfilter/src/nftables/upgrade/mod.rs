@@ -239,14 +239,17 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Converts the elements in which layout 1 lists the container addresses that it has added to firewalld zones. Each
-    /// address gets an empty `accept-…` chain, because cnm removes an address from its zone when it deletes that chain.
+    /// Converts layout 1's list of the container addresses that cnm has added to firewalld zones.
+    ///
+    /// In the current layout, DEL removes an address from its zone when it deletes the address's empty `accept-…`
+    /// chain. So each address gets such a chain.
     fn convert_addresses(&mut self, addresses: Vec<Element>) {
         for address in addresses {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
-            // Handle 0 matches no table of firewalld, so the next ADD adds the address to the zone again.
+            // ADD trusts this record only if its key has the current handle of firewalld's table. No table has the
+            // handle 0, so the next ADD adds the address to the zone again.
             self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
             self.new
@@ -271,8 +274,8 @@ impl Upgrade {
             // The first 8 bytes of the key are the owner's hash.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
-            // Copy `has_writer_mark` instead of setting it. The old element may have been restored from a saved
-            // ruleset, and cnm recognises such elements by the missing mark.
+            // `has_writer_mark` says that cnm has written the element, and not `nft -f` from a saved ruleset. Copy the
+            // flag, so that a restored element is still recognised after the upgrade.
             self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }
