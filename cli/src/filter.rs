@@ -77,7 +77,8 @@ impl Filter {
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
             // An overlay of other hosts is custom, although `is_built_in` is true for it because it has no file here.
             Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
-            // Built-in networks never count as dangling, so that the filtered list can be passed to `cnm rm`.
+            // `cnm rm` refuses built-in networks. They never count as dangling, so that the filtered list can be passed
+            // to that command.
             Self::Dangling(dangling) => (usage == Usage::InUse || network.is_built_in()) != *dangling,
             Self::Until(time) => network.modified().is_some_and(|created| created < *time),
         }

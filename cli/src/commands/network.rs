@@ -75,7 +75,8 @@ fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
 }
 
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
-    // Docker may have removed the network while the driver was unreachable. Then only cnm's stale state remains.
+    // Docker may have removed the network while it could not reach cnm's network driver `cnm-overlay`. Then only cnm's
+    // stale state remains.
     if network.metadata.origin == Origin::Docker && docker_driver::is_forgotten(network) {
         let _lock = runtime.lock_configurations()?;
         return docker_driver::remove_forgotten(runtime, network);

@@ -69,7 +69,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
-    // Without STATUS, "ready" proves less, so say what was checked.
+    // Without CNI's STATUS call, the plugins have not examined the host. Tell the user what was checked instead.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",

@@ -27,8 +27,8 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
         let Ok(metadata) = path.symlink_metadata() else { continue };
         // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one link
         // with another project's plugin, every plugin name leads to that one binary. Do not back up these links:
-        // restoring them would install the binary under wrong names. `UNIQUE_PLUGIN` is a name that only cnm installs,
-        // so it identifies such links.
+        // restoring them would install the binary under wrong names. They are recognised by sharing their inode with
+        // `UNIQUE_PLUGIN`, a name that only cnm installs.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }

@@ -197,7 +197,8 @@ impl Installation {
     /// Removes all installed files, restores the replaced plugins, and returns the restored paths. Can be repeated
     /// after a failure.
     pub(crate) fn remove(&self) -> Result<Vec<PathBuf>, Error> {
-        // Restore the backups before deleting anything, because runtimes may be calling these plugins.
+        // Runtimes may call a plugin at any time. So a plugin with a backup is not deleted first, but directly replaced
+        // by the backup.
         let plugins = self.plugins();
         let foreign = foreign_files(&plugins)?;
         let is_deleted = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();

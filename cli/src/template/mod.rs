@@ -89,8 +89,8 @@ impl Format {
             Arc::make_mut(fields).insert(LABEL.into(), label_function(labels));
         }
         let line = match self.strict.execute_to_string(&data) {
-            // Templates can look up optional map keys, like labels, so print `<no value>` for a missing key. But Go's
-            // field names begin with an upper-case letter, so such a name is taken as a typo, and stays an error.
+            // A missing key that begins with an upper-case letter looks like a misspelt Go field, and stays an error.
+            // Any other key may be an optional map entry, like a label, so print `<no value>` for it.
             Err(TemplateError::MissingKey { key }) if !key.starts_with(char::is_uppercase) => {
                 self.lenient.execute_to_string(&data)
             }

@@ -90,7 +90,8 @@ impl Attachment {
             capability_args: Some(self.capabilities.clone()).filter(|capabilities| !capabilities.is_empty()),
             result: self.result.clone().filter(|result| !result.is_empty()),
         };
-        // Go's encoder escapes these characters. They occur only in strings, so they can be replaced in the whole text.
+        // Escape these characters as Go's JSON encoder does. In JSON they can occur only inside strings, so replacing
+        // them in the whole text is safe.
         let escapes =
             [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
         let text = serde_json::to_string(&content)?;

@@ -41,7 +41,7 @@ impl Runtime {
     /// Returns the runtime with which to call a network's plugins.
     ///
     /// If the network needs cnm's plugins, their directory is moved forward in `CNI_PATH`, so that other projects'
-    /// plugins of the same names do not shadow them. The new order also applies when a driver looks for its IPAM
+    /// plugins of the same names do not shadow them. The main plugin inherits this order, and uses it to find its IPAM
     /// plugin.
     pub fn for_network(&self, network: &NetworkConfig) -> Cow<'_, Self> {
         let Some(path) = self.reorder_path(network) else { return Cow::Borrowed(self) };
@@ -52,8 +52,9 @@ impl Runtime {
 
     /// Returns the runtime with which to call DEL for an attachment.
     ///
-    /// This is normally [`Runtime::for_network`]. But if another project's driver has connected the container,
-    /// `CNI_PATH` keeps its order, so that the plugins that created the container's rules also delete them.
+    /// This is normally [`Runtime::for_network`], which may move cnm's plugins forward in `CNI_PATH`. But if another
+    /// project's plugin has connected the container, `CNI_PATH` keeps its order, so that the plugins that created the
+    /// container's rules also delete them.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
         let driver = network.main_plugin();
@@ -133,16 +134,16 @@ impl Runtime {
     /// Whether a file is one of cnm's plugins.
     fn is_own_program(&self, program: &Path) -> bool {
         let Ok(metadata) = program.metadata() else { return false };
-        // All of cnm's plugins are copies or links of one binary. So first compare the file's size and modification
-        // time with the `vxlan-overlay` next to it. The slower test executes the plugin to list its configuration keys,
-        // which only cnm's plugins can do.
+        // Only cnm has the plugin `vxlan-overlay`, and all of cnm's plugins are copies or links of one binary. So a
+        // file is cnm's if it has the same size and modification time as the `vxlan-overlay` next to it. The slower
+        // fallback executes the plugin to list its configuration keys, which only cnm's plugins can do.
         let unique = program.with_file_name(UNIQUE_PLUGIN).metadata();
         let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
         is_copy || self.keys_of_program(program).is_some()
     }
 }
 
-/// Whether an attachment's link exists, and another project's driver has created it.
+/// Whether an attachment's link exists, and another project's plugin has created it.
 pub fn has_foreign_link(locator: &Locator, attachment: &Attachment) -> bool {
     let endpoint = locator.locate(attachment);
     endpoint.link_state == LinkState::Foreign && endpoint.link.is_some()

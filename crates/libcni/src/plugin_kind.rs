@@ -45,7 +45,7 @@ pub enum PluginKind {
     Overlay,
     /// cnm's `host-local` under its second name, `host-local-ipam`.
     HostLocalIpam,
-    /// Another project's driver that connects several hosts, such as flannel or Calico.
+    /// Another project's plugin that connects several hosts, such as flannel or Calico.
     ForeignMultiHost,
     /// Any other plugin.
     Other,
@@ -89,7 +89,7 @@ impl PluginKind {
         }
     }
 
-    /// Whether the plugin is a driver that gives every container a link.
+    /// Whether this is a main plugin that gives every container a link.
     pub(crate) const fn always_creates_link(self) -> bool {
         matches!(
             self,
@@ -105,7 +105,7 @@ impl PluginKind {
         )
     }
 
-    /// Whether the plugin is a driver that creates no link.
+    /// Whether this is a main plugin that creates no link.
     pub(crate) const fn never_creates_link(self) -> bool {
         matches!(self, Self::Host | Self::Loopback | Self::Null)
     }

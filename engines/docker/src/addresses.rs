@@ -63,7 +63,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         return Ok(json!({"Address": with_prefix(gateway, subnet)}));
     }
 
-    // Find the network that `CreateNetwork` has saved. A network of another network driver is never saved.
+    // Find the network that `CreateNetwork` has saved. There is none if the user has combined cnm's IPAM driver with
+    // another network driver, such as Docker's `bridge`.
     let Some(network) = with_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!(
@@ -111,8 +112,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
     let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
-    // A deleted namespace already proves that the holder is stale. Do not ask Docker in that case: it may be restarting
-    // containers during its own start, when its API does not respond yet.
+    // Ask Docker whether the endpoint with this address is stale, unless a deleted namespace already proves it.
+    // Avoiding the request matters while dockerd starts: it restarts containers before its API responds.
     if Locator::default().netns_state(&holder) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&holder.container_id) {
@@ -125,8 +126,8 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
 
 /// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // Skip a network without a saved name: the first container saves the name, so this network has had no container.
-    // Docker is then only releasing the gateway's address, which the driver has never reserved.
+    // A network's name is saved when its first container starts, at the latest. So a network without a name has had no
+    // container, and Docker is only releasing the gateway's address. Skip that address: it was never reserved.
     if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
@@ -155,7 +156,8 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
 /// If another container has the address.
 pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let Some(subnet) = network.ip_subnets().into_iter().find(|subnet| subnet.contains(&address)) else { return Ok(()) };
-    // host-local refuses to reserve the gateway's address, so declare some other address as the gateway.
+    // `address` may be host-local's default gateway, which host-local refuses to reserve. So declare some other address
+    // as the gateway.
     let gateway = subnet.hosts().rfind(|other| *other != address);
     let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
     let request = reservation(runtime, network, Some(address))?;

@@ -123,8 +123,8 @@ pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<Containe
     get(&format!("/containers/{name}/json"), timeout)
 }
 
-/// Lists Docker's running containers. Returns none while dockerd is stopped, because a request would make systemd
-/// start it.
+/// Lists Docker's running containers. Returns an empty list while dockerd is stopped, because a request would start
+/// dockerd through systemd's socket activation.
 ///
 /// # Errors
 /// If Docker does not answer in time.

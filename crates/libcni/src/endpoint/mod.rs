@@ -38,8 +38,8 @@ pub enum NetnsState {
 /// Whether an attachment's link exists in the kernel, and who has created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// The link has cnm's mark, a name or alias that identifies the attachment. So cnm manages the link, and cnm's
-    /// driver will execute the attachment's DEL.
+    /// The link has cnm's mark, a name or alias that identifies the attachment. This means that cnm manages the link,
+    /// and that cnm's plugin will execute the attachment's DEL.
     Marked,
     /// The veth pair belongs to cnm, but the container's end was moved to a namespace that cnm cannot enter.
     Moved,
@@ -49,7 +49,7 @@ pub enum LinkState {
     Missing,
     /// Another project's plugin has connected the container, or the link could not be examined.
     Foreign,
-    /// The network's driver, like `host` or `none`, creates no link.
+    /// The network's main plugin, like `host` or `none`, creates no link.
     NotNeeded,
 }
 
@@ -58,8 +58,8 @@ pub enum LinkState {
 pub struct Endpoint {
     /// Whether the container's network namespace exists.
     pub netns_state: NetnsState,
-    /// The path to pass to the plugins as `CNI_NETNS`. Empty if the saved path may lead to another container's
-    /// namespace.
+    /// The path to pass to the plugins as `CNI_NETNS`. Empty if the path that ADD got may now lead to another
+    /// container's namespace.
     pub netns: String,
     /// The namespace's id (nsid) as seen from the host.
     pub netns_id: Option<i32>,
@@ -96,8 +96,9 @@ impl Locator {
         Attachment { netns: self.locate(attachment).netns, ..attachment.clone() }
     }
 
-    /// Returns a working path to an attachment's network namespace, or the saved path if none is found. The saved path
-    /// alone is not enough: all Apptainer containers save the same path, each in its own mount namespace.
+    /// Returns a working path to an attachment's network namespace, or `attachment.netns` if none is found.
+    /// `attachment.netns` alone is not enough: all Apptainer containers have the same path there, each in its own mount
+    /// namespace.
     pub fn path(&self, attachment: &Attachment) -> String {
         let path = self.locate(attachment).netns;
         if path.is_empty() { attachment.netns.clone() } else { path }
@@ -130,7 +131,7 @@ impl Locator {
     }
 
     /// Searches for an attachment's link, first on the host and then in the containers' namespaces, and updates
-    /// `endpoint`. `saved` is the namespace at the attachment's saved path.
+    /// `endpoint`. `saved` is the namespace to which the path `attachment.netns` leads now.
     fn examine(
         &self,
         attachment: &Attachment,
@@ -147,15 +148,16 @@ impl Locator {
         }
 
         let saved = kernel.has_sandbox().then(|| Namespace::of(&attachment.netns, kernel)).transpose()?;
-        // A link without a veth peer on the host, like a macvlan, carries cnm's mark inside the sandbox.
+        // A link like a macvlan has no peer on the host. Search the sandboxes for a link whose name or alias identifies
+        // the attachment.
         if !traces.had_veth {
             let in_saved_netns = saved.as_ref().and_then(|namespace| traces.find_marked(namespace));
             if let Some(marked) = in_saved_netns.or_else(|| self.search(|namespace| traces.find_marked(namespace))) {
                 return Ok(marked);
             }
         }
-        // No link has the mark. Look for a link that resembles the saved result: first at the saved path, then in all
-        // other namespaces.
+        // No link's name or alias identifies the attachment. Look for a link that resembles ADD's saved result: first
+        // in the namespace at `attachment.netns`, then in all other namespaces.
         if let Some(namespace) = &saved
             && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
         {
@@ -189,12 +191,13 @@ impl Locator {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
-                // The peer's namespace has no process, and the saved path is deleted or belongs to a reused PID. Only
-                // an open file descriptor or another bind mount can still keep that namespace alive.
+                // The namespace of the veth's peer has no process, and the path `attachment.netns` is deleted or
+                // belongs to a reused PID. Only an open file descriptor or another bind mount can still keep that
+                // namespace alive.
                 endpoint.forget_netns();
                 endpoint.is_in_use = id.is_none_or(|id| self.is_live(kernel, id));
             } else if endpoint.link_state == LinkState::Marked {
-                // The named namespace at the saved path still exists, but the peer has left it.
+                // The named namespace at `attachment.netns` still exists, but the veth's peer has left it.
                 endpoint.link_state = LinkState::Moved;
             }
         }

@@ -21,9 +21,9 @@ pub(super) struct Traces<'a> {
     attachment: &'a Attachment,
     /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
-    /// The network has a driver that always creates a link.
+    /// The network has a plugin that always creates a link, such as `bridge`.
     needs_link: bool,
-    /// The network has only drivers that create no link.
+    /// The network's main plugin, like `host` or `none`, creates no link, and `needs_link` is false.
     pub(super) needs_no_link: bool,
     /// The result lists a veth that cnm or the reference plugins have created on the host.
     pub(super) had_veth: bool,
@@ -46,14 +46,13 @@ impl<'a> Traces<'a> {
 
     /// Returns the endpoint if `namespace` contains a link whose mark (its name or alias) identifies this attachment.
     pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
-        // Ignore namespaces without an nsid: ADD assigns an nsid to every sandbox, so they are not this host's
-        // sandboxes. They may belong to a nested host, like a kind node, whose own cnm can give its links the same
-        // names and aliases.
+        // ADD assigns an nsid to each of this host's sandboxes, so ignore a namespace without an nsid. Such a namespace
+        // may belong to a nested host, like a kind node, whose own cnm can use the same link names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
 
-    /// Searches the namespace at the saved path for a link that resembles the saved result.
+    /// Searches `saved`, the namespace at the path `attachment.netns`, for a link that resembles ADD's saved result.
     ///
     /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
     /// container can reuse each of them. So the returned endpoint includes the link only if several attributes match.
@@ -93,10 +92,10 @@ impl<'a> Traces<'a> {
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
     }
 
-    /// Searches for the attachment's link in a namespace other than the one at the saved path.
+    /// Searches for the attachment's link in a namespace other than the one at the path `attachment.netns`.
     ///
-    /// This is needed if the container has moved its link, or if the saved path is deleted or exists only in the
-    /// runtime's mount namespace.
+    /// This is needed if the container has moved its link, or if that path is deleted or exists only in the runtime's
+    /// mount namespace.
     pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
         let path = &self.attachment.netns;
         // A path outside of `/proc` and `/run` is taken to exist only in the runtime's mount namespace.
@@ -112,9 +111,9 @@ impl<'a> Traces<'a> {
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
-    /// Updates `endpoint` after the search has found no link. `saved` is the namespace at the saved path.
+    /// Updates `endpoint` after the search has found no link. `saved` is the namespace at the path `attachment.netns`.
     pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
-        // Report a missing link only if a link is expected. Another project's driver may create none, as for a DPDK
+        // Report a missing link only if a link is expected. Another project's plugin may create none, as for a DPDK
         // device.
         let is_process_path = is_path_of_process(&self.attachment.netns);
         let is_described = self.mac.is_some() || self.attachment.ips().next().is_some();

@@ -1,4 +1,5 @@
-//! The keys that `bridge`, `vxlan-overlay` and other drivers have in common.
+//! The configuration keys that drivers have in common. A driver is a network's main plugin, such as `bridge` or
+//! `vxlan-overlay`.
 
 use std::net::IpAddr;
 
@@ -28,7 +29,7 @@ pub enum GatewayMode {
 }
 
 impl Plugin {
-    /// Returns the plugin's configuration, read as a driver's.
+    /// Returns a view of the configuration keys that main plugins like `bridge` have in common.
     pub fn driver_conf(&self) -> DriverConf<'_> {
         DriverConf(Node::root(&self.conf))
     }

@@ -30,8 +30,8 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
 
 /// Writes the agent's configuration for `cnm cluster init`.
 ///
-/// The file begins with a comment, so that [`seeds_if_unedited`] can tell it from a file of `cnm cluster join`. A later
-/// join may overwrite only the latter.
+/// `cnm cluster join` may overwrite the file of an earlier, unanswered join, but not the file of `init`. So this file
+/// begins with a comment, by which [`seeds_if_unedited`] tells the two apart.
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write(&format!("# Written by `cnm cluster init`.\n\n{}", configuration(token)))
 }
@@ -110,7 +110,8 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
 
 /// Returns the configuration `text` with the missing `seeds` added, or `None` if the text cannot be parsed.
 ///
-/// New seeds go to the end, because the agent advertises the source address of its route to the first seed.
+/// The agent advertises the source address of its route to the first seed. New seeds go to the end of the list, so that
+/// this address does not change.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old_seeds) = toml::from_str::<Configuration>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));

@@ -247,8 +247,9 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
-    // The file may have been edited, or created with host-specific flags such as `--ip-range`. The metadata records
-    // neither, so generate the configuration that another host would get, and compare the plugins.
+    // Check that another host can recreate this network from `creator`: generate that host's configuration, and compare
+    // its plugins with the local file. They differ if the file was edited, or was created with a flag that `creator`
+    // lacks, such as `--ip-range`.
     let copy =
         to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() }).conflist().ok()?;
     // An IP address as `underlay` is valid only on this host, unlike an interface name.

@@ -174,8 +174,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): that version's `cnm cluster init` writes the same kind of file as `join`. So the file comes from a
-    // join only if `seeds` lists another host.
+    // COMPAT(0.2.0): that version's `cnm cluster init` writes the same kind of file as `join`, but lists no other host
+    // in `seeds`. So the file comes from a join only if a seed is another host's address.
     Ok(!are_own_addresses(&seeds)?)
 }
 

@@ -31,17 +31,17 @@ impl<'a> Connector<'a> {
         Ok(Self { runtime, attachments: runtime.attachments()?, _locks: locks })
     }
 
-    /// Like [`Connector::lock`] with a shared lock, for Docker and podman. These engines choose the interface name and
-    /// the addresses, so other containers' attachments are not needed. This function usually skips their files, and so
-    /// does not get slower with more containers.
+    /// A faster [`Connector::lock`] for Docker and podman: takes a shared lock, and usually reads only this container's
+    /// saved attachments. Other containers' attachments are not needed, because these engines choose the interface name
+    /// and the addresses themselves.
     pub fn lock_for(runtime: &'a Runtime, attachment: &Attachment) -> Result<Self, Error> {
         let locks = (lock_network(&attachment.network, LockMode::Shared)?, sandbox::lock(&attachment.netns)?);
         let sandbox = Sandbox::from_argument(&attachment.netns)?;
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
-        // Read only the attachments with the container's id first. If they do not cover all interfaces, read all
-        // attachments, because `cnm connect` may have used another id.
+        // First read only the attachments that are saved under the container's id. If an interface is not among them,
+        // `cnm connect` may have added it under another container id, so read all attachments.
         let mut attachments = Vec::new();
         if !interfaces.is_empty() {
             attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;

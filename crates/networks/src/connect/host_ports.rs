@@ -20,8 +20,9 @@ const DNS_PORT: u16 = 53;
 
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
-/// `held` lists the other containers' ports, because `portmap` sees only the ports in its own firewall backend.
-/// `default` is the network's address for mappings without `hostIP`.
+/// `held` lists the ports that other containers publish with nftables or iptables. `portmap` alone would miss some
+/// conflicts, because it sees only the backend that it uses. `default` is the network's address for mappings without
+/// `hostIP`.
 pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
     // their gateway addresses. Those sockets must not prevent publishing port 53.
@@ -59,8 +60,9 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
 
         let used = match host_ip {
             Some(ip) if !ip.is_unspecified() => Some(ip).filter(|ip| is_used(*ip)),
-            // Binding the wildcard address fails if any address has a listener. Only then try each address, because a
-            // listener like 127.0.0.53 does not conflict with the published port.
+            // Binding the wildcard address is a quick test for a listener on any address. But a listener like
+            // 127.0.0.53 is no conflict, because ports are not published there. So if the test finds a listener, try
+            // each address on which the port will be published.
             _ if [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()].into_iter().any(is_used) => {
                 let is_resolver = |ip: &IpAddr| port == DNS_PORT && resolver.contains(ip);
                 published_addresses()?.into_iter().find(|ip| !is_resolver(ip) && is_used(*ip))

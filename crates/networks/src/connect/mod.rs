@@ -234,11 +234,11 @@ fn add_settings(
     Ok(())
 }
 
-/// Handles an `earlier` attachment with the same interface name: fails if its interface is still connected, and
-/// otherwise disconnects it if it belongs to the same network. Such stale attachments remain after a reboot.
+/// Handles an `earlier` attachment with the same interface name:
 ///
-/// Without this check, plugins would refuse the existing interface, and some of them would delete it when the failed
-/// ADD is undone.
+/// - If the interface is still connected, fails before ADD. The plugins would refuse the existing interface, too, but
+///   some would then delete it when the failed ADD is undone.
+/// - Otherwise the attachment is stale, as after a reboot. It is disconnected if it belongs to the same network.
 fn remove_earlier_attachment(
     runtime: &Runtime,
     connector: &mut Connector<'_>,

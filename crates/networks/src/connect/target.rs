@@ -75,8 +75,8 @@ impl<'a> ResolvedSelector<'a> {
         self.container_ifname.is_none()
     }
 
-    /// Checks that the container is still running, by looking for its interface. The saved path `/proc/PID/ns/net`
-    /// proves nothing, because the PID may have been reused.
+    /// Checks that the container is still running, by looking for its interface. It is not enough that the container's
+    /// namespace path `/proc/PID/ns/net` exists, because the PID may have been reused.
     ///
     /// # Errors
     /// Code 3 if the namespace does not have the container's interface.

@@ -34,9 +34,9 @@ pub struct Choices {
 /// A function that decides whether a default option applies to a network, given the user's choices and all options.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
-/// The default options that a new network gets only if it meets a condition, because they would contradict the user's
-/// choices otherwise. For example, `host_ipv4` sets the source address for masquerading. An option with aliases is
-/// listed under its first name in `options::OPTIONS`.
+/// The default options that could contradict the user's choices, each with the condition under which a new network gets
+/// it. For example, `host_ipv4` sets the source address for masquerading, so it suits only a network that masquerades.
+/// An option with aliases is listed under its first name in `options::OPTIONS`.
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
@@ -91,8 +91,9 @@ impl Defaults {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
             Some(names) => names.iter().all(|name| !options.contains_key(*name)),
-            // The driver has no such option. Keep the default, so that it is validated later. But drop it for
-            // `mode=unmanaged`, which gets the defaults of `bridge` and supports only some of them.
+            // The network driver has no such option. Keep the default, so that validation reports the mistake. With
+            // `mode=unmanaged` it is no mistake, so drop it: such a network gets the defaults of `bridge`, but supports
+            // only some of them.
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 

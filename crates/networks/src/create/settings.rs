@@ -58,11 +58,11 @@ impl CreateSettings {
         self.default_address_pools.map(Pools).unwrap_or_default()
     }
 
-    /// The options of `default-network-opts` for a driver.
+    /// Returns the options of `default-network-opts` for a network driver.
     ///
     /// # Errors
-    /// If the file has options for an unknown driver. Otherwise a typo in a driver's name would silently disable its
-    /// options.
+    /// If the file has options for any unknown driver. Without this error, the options under a misspelt driver name
+    /// would be ignored silently.
     pub fn network_options(&self, driver: &str) -> Result<BTreeMap<String, String>, Error> {
         self.default_network_opts.keys().try_for_each(|name| check_driver(name))?;
         let options = self.default_network_opts.get(driver).into_iter().flatten();

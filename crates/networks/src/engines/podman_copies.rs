@@ -35,7 +35,8 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// Returns the saved copies whose network was removed, or was recreated with other settings. `overlays` lists podman's
 /// current overlays.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    // Rootless podman does not see root's networks, so every copy would look outdated.
+    // The copies describe root's networks. With rootless podman, `overlays` lacks these networks, so every copy would
+    // look outdated.
     if is_rootless_podman() {
         return Vec::new();
     }
@@ -63,8 +64,8 @@ pub fn save(network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
     let path = path(&network.name);
-    // A fixed temporary name is safe, because the caller holds the configuration lock. The file is outside of the
-    // directory, so that it is never read as a copy.
+    // A fixed temporary name is safe, because the caller holds the configuration lock. The temporary file is outside of
+    // `DIRECTORY`, because every file in there is read as a network's configuration.
     let temporary = Path::new(DIRECTORY).with_extension("new");
     file::replace(&path, &temporary, &network.bytes, Access::Public, Durability::Synced)
         .map_err(|error| Error::io("write", &path, error))

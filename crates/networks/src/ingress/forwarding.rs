@@ -15,8 +15,8 @@ use system::docker_start::must_delay_ipv6_forwarding;
 use crate::new_network::Conflist;
 use crate::properties::{has_family, is_internal};
 
-/// Fails if the network would enable IPv6 forwarding while Docker starts, because Docker would then not set the policy
-/// of `FORWARD` to DROP. `cnm-ingress.service` and `cnm repair --watch` retry later.
+/// Fails if the network would enable IPv6 forwarding while Docker starts. Docker sets the policy of `FORWARD` to DROP
+/// only if it finds forwarding disabled. `cnm-ingress.service` and `cnm repair --watch` retry after this error.
 pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Error> {
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {
@@ -40,7 +40,8 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Enable forwarding only once, because an administrator may disable it for individual links afterwards.
+    // Do nothing if forwarding is enabled host-wide, or if an earlier call has enabled it on each link. An
+    // administrator may have disabled it for individual links since then, and that choice must stay.
     let host = &mut Linux::open(None)?;
     if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());

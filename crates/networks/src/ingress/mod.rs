@@ -102,8 +102,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     joined.and(named_netns::remove(&name).map_err(|error| sandbox_error("delete", &error)))
 }
 
-/// Passes the settings of a network with `ingress` to `overlay-agent`, which lacks them if it has started after the
-/// containers. The driver sends the settings as a side effect of STATUS.
+/// Passes the settings of a network with `ingress` to `overlay-agent`. An agent that has started after the containers
+/// lacks these settings. The plugin `vxlan-overlay` sends them as a side effect of STATUS.
 fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     if !has_ingress(network) {
         return;

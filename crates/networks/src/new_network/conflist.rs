@@ -81,7 +81,7 @@ impl NewNetwork {
         })))
     }
 
-    /// Returns the plugins that run after the driver, in the order of their calls.
+    /// Returns the plugins that run after the main plugin, in the order of their calls.
     fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
         let mut plugins = Vec::new();
         if self.driver.has_ports() {
@@ -196,7 +196,7 @@ impl NewNetwork {
             if !self.internal && options.default_route {
                 ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
                 if self.driver.has_bridge() {
-                    // Let the driver add the default route, because the IPAM plugin may return no routes.
+                    // Let the main plugin add the default route, because the IPAM plugin may return no routes.
                     set("isDefaultGateway", json!(true));
                 }
             }

@@ -22,7 +22,7 @@ const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 #[derive(Debug, Clone)]
 pub struct Conflist {
     pub(super) json: Value,
-    /// The position of the driver in the list. The driver is the first plugin other than `loopback`.
+    /// The position of the main plugin, which is the first plugin in the list other than `loopback`.
     main_index: usize,
 }
 
@@ -45,7 +45,7 @@ impl EndpointSettings {
 }
 
 impl Conflist {
-    /// Wraps a generated list, whose first plugin is the driver.
+    /// Wraps a generated list that begins with the main plugin, such as `bridge`.
     pub(super) const fn new(json: Value) -> Self {
         Self { json, main_index: 0 }
     }
@@ -78,12 +78,12 @@ impl Conflist {
         self.json["plugins"] == other.json["plugins"]
     }
 
-    /// Whether the driver has an IPAM plugin, so that containers get addresses.
+    /// Whether the main plugin has an IPAM plugin, which gives the containers addresses.
     pub(crate) fn has_ipam(&self) -> bool {
         !self.main_plugin()["ipam"].is_null()
     }
 
-    /// Returns the driver's configuration keys that affect all containers of the network. Omits `capabilities` and
+    /// Returns the main plugin's configuration keys that affect all containers of the network. Omits `capabilities` and
     /// `dns`, and keeps only `ranges` from the `ipam` object.
     pub(crate) fn network_wide_keys(&self) -> Map<String, Value> {
         let mut keys = self.main_plugin().as_object().cloned().unwrap_or_default();
@@ -123,8 +123,8 @@ impl Conflist {
 
     /// Removes `portmap` from a Docker network's list, because Docker publishes ports on this host itself.
     ///
-    /// A `portmap` with `ingress`, which publishes ports on all hosts, stays. It moves to the end of the list, so that
-    /// a container still gets its DNS names if its port is refused.
+    /// A `portmap` with `ingress`, which publishes ports on all hosts, stays and moves to the end of the list. If it
+    /// refuses a port, `dnsname` has then already registered the container's DNS names.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

@@ -1,7 +1,7 @@
 //! Parses the values of `--driver` and `--ipam-driver`.
 //!
-//! CNI cannot ask a plugin whether it is a driver, a chained plugin or an IPAM plugin. So this module lists the known
-//! plugins by their roles.
+//! `--driver` needs a main plugin, which creates a container's interface, and `--ipam-driver` needs an IPAM plugin. CNI
+//! has no way to ask a plugin for its role. So this module lists the known plugins by role, to refuse a wrong choice.
 
 use libcni::runtime::Runtime;
 

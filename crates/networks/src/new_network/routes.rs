@@ -21,8 +21,8 @@ pub struct Route {
 }
 
 impl Route {
-    /// podman's route types that need no gateway. cnm installs all of them as `unreachable`, because each type makes a
-    /// container's attempt to send fail immediately.
+    /// podman's route types that need no gateway. cnm installs all of them as `unreachable`, because they have the same
+    /// effect: a container's attempt to send fails immediately.
     pub const TYPES_WITHOUT_GATEWAY: [&str; 3] = ["blackhole", "unreachable", "prohibit"];
 }
 

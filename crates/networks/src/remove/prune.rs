@@ -276,9 +276,9 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let plugin_name = &plugin.name;
-            // `disableGC` exists because GC removes every container that its caller does not list as valid. For its own
-            // plugins, cnm can list all containers from the kernel's state. So it obeys the key only for other
-            // projects' plugins.
+            // `disableGC` protects containers that the caller of GC does not know, whose state GC would remove. cnm's
+            // plugins need no such protection, because cnm finds all their containers in the kernel. So obey the key
+            // only for other projects' plugins.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;

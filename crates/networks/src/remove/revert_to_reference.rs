@@ -145,7 +145,7 @@ struct Successors<'a> {
 enum Successor {
     /// Another project's plugin, at this path.
     Foreign(PathBuf),
-    /// cnm's plugin stays installed, because its installation has replaced no other plugin that could be restored.
+    /// cnm's plugin stays installed, because there is no backup of another project's plugin to restore.
     Own,
     /// No binary: cnm's plugin is removed with its package.
     Removed,

@@ -102,7 +102,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a container that another project's driver has connected works without cnm: it uses none of cnm's plugins or
+/// Whether a container that another project's plugin has connected works without cnm: it uses none of cnm's plugins or
 /// networks, and has no published port in cnm's tables.
 fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();

@@ -1,11 +1,12 @@
-//! Marks the containers that the reference plugins connected before cnm replaced those plugins. The mark is an alias on
-//! the container's link, and cnm repairs only marked endpoints.
+//! Lets cnm repair the containers that the reference plugins connected before cnm replaced those plugins. cnm repairs
+//! an endpoint only if its link has a mark: a name or alias that identifies the attachment. This module sets that
+//! alias.
 //!
 //! An endpoint may be marked only if its runtime will call cnm for the DEL. cnm does not know which plugin directory
 //! the runtime uses, so it requires two things:
 //!
-//! - cnm has replaced the network's driver after the container was connected.
-//! - No known plugin directory still has another project's binary of that driver.
+//! - cnm has replaced the network's main plugin, such as `bridge`, after the container was connected.
+//! - No known plugin directory still has another project's binary of that plugin.
 
 use std::collections::HashMap;
 use std::fs;
@@ -60,7 +61,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
         if !predates_replacement {
             continue;
         }
-        // Ignore an error: the endpoint stays unmarked, and the remaining endpoints can still be marked.
+        // Ignore an error, so that the remaining endpoints still get cnm's link alias.
         if matches!(mark_endpoint(&locator, attachment), Ok(Marking::Marked)) {
             count += 1;
         }
@@ -77,8 +78,8 @@ fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
         if !is_own_binary(&directory.join(name)).ok()? {
             return None;
         }
-        // `cnm install` and the Debian package move the replaced plugin to these paths, so the backup's ctime is the
-        // time of the replacement.
+        // `cnm install` and the Debian package move the replaced plugin to these paths. Moving a file updates its
+        // ctime, so the backup's ctime is the time of the replacement.
         let backups = [directory.join(REPLACED).join(name), directory.join(format!("{name}.distrib"))];
         replacement_times.extend(backups.iter().filter_map(|backup| {
             let backup = fs::symlink_metadata(backup).ok()?;
@@ -110,7 +111,7 @@ fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, 
     let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
     let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
-    // Give the sandbox an nsid, as ADD does: cnm searches for marked links only in namespaces that have one.
+    // Give the sandbox an nsid, as ADD does: cnm searches for its link aliases only in namespaces with an nsid.
     kernel.assign_sandbox_id()?;
     for result in kernel.apply(netns, &[set_alias]) {
         result?;

@@ -73,9 +73,9 @@ pub(crate) fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // COMPAT(0.1.0-beta): CHECK accepts that version's firewall rules, and only REPAIR converts them, so their networks
-    // get the mode `Everything`. List these networks before any repair: after the first container's REPAIR, a network
-    // looks upgraded, although its other containers still need a REPAIR.
+    // COMPAT(0.1.0-beta): networks with that version's firewall rules need a REPAIR to convert the rules, although
+    // CHECK passes. The mode `Everything` forces that REPAIR. List these networks before any repair: after the first
+    // container's REPAIR, a network looks upgraded, although its other containers still need one.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the containers that

@@ -21,8 +21,8 @@ pub struct Daemon {
     pub state: &'static str,
 }
 
-/// Returns the state of each daemon, and reports failed systemd units. A stopped DNS or DHCP daemon is not reported
-/// here, because CHECK fails for each container that needs the daemon.
+/// Returns the state of each daemon, and reports failed systemd units. A stopped DNS or DHCP daemon does not count as a
+/// problem here, because `cnm status` already reports the failed CHECK of each container that needs the daemon.
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {

@@ -33,8 +33,8 @@ pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
 
 /// Writes the file of a network.
 pub(crate) fn write(path: &Path, conflist: &Conflist) -> Result<(), Error> {
-    // Runtimes ignore the temporary file because of its extension. A fixed name is safe, because the caller holds the
-    // directory's lock, and it ensures that killed commands leave at most one stale file.
+    // Runtimes ignore the temporary file because of its extension. Its name is fixed, so that killed commands leave at
+    // most one stale file. No other command writes it meanwhile, because the caller holds the directory's lock.
     let temporary = path.with_file_name("zz-cnm.new");
     let text = conflist.to_file_text();
     file::replace(path, &temporary, text.as_bytes(), Access::Public, Durability::Synced)

@@ -23,9 +23,9 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 /// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
 /// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// The `dnsname` capability that marks a container which uses Docker's embedded DNS server.
+/// The capability that tells `dnsname` that a container uses Docker's embedded DNS server.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
-/// The `vxlan-overlay` capability that marks a container which has switched IPv6 off.
+/// The capability that tells `vxlan-overlay` that a container has switched IPv6 off.
 pub const IPV4_ONLY: &str = "ipv4Only";
 /// The capability key under which an attachment records the ports that Docker itself publishes. These ports are saved
 /// only for `cnm graph`, and are not passed to any plugin.

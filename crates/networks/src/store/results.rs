@@ -29,7 +29,7 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
     }
 }
 
-/// Whether two networks use the same driver and the same bridge name.
+/// Whether two networks use the same main plugin and the same bridge name.
 fn has_same_bridge(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.main_plugin().name == second.main_plugin().name
         && first.driver_conf().bridge() == second.driver_conf().bridge()

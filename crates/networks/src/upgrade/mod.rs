@@ -155,10 +155,10 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
-            // First repair the networks that set `"acceptPublishedPorts": true` themselves, so that this value is
-            // recorded. 0.3.0 honours ufw's allow-list with RETURN rules that exempt the listed ports from cnm's accept
-            // rules. Without the recorded value, the upgrade's full repair would let the drivers delete these rules,
-            // and the plugin `firewall` would then open all ports.
+            // Keep ufw's allow-list effective for networks that set `"acceptPublishedPorts": true` themselves. 0.3.0
+            // has added RETURN rules that exempt the allow-list's ports from cnm's accept rules. In the upgrade's full
+            // repair, main plugins like `bridge` would delete these RETURN rules, and the plugin `firewall` would then
+            // open all ports. Repairing these networks first records their setting, which prevents that deletion.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -199,7 +199,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
                 .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
     for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
-        // Packets for containers on other hosts go to stand-in addresses in this range, so allow the whole range.
+        // A connection to a container on another host is DNATed to a stand-in address in `range`, and ufw sees that
+        // address. For such a port, allow the whole range.
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");

@@ -145,9 +145,9 @@ impl Suspicion {
 
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns the event's kind for the schedule.
     fn add_link(&mut self, link: Link) -> String {
-        // Programs like Docker keep creating links with new names. So only cnm's links, whose aliases start with `cnm`,
-        // have their names as the event's kind; other links have their type. Otherwise, each event would look new, and
-        // the back-off for recurring harmless events would never apply.
+        // The schedule backs off when harmless events of the same kind recur. For cnm's links, the kind is the link's
+        // name. For other links, it is the link's type: programs like Docker keep creating links with new names, so a
+        // name would never recur.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =

@@ -137,8 +137,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Log "is watching" only after the initial check of all containers. That check cannot name the cause of any
-        // damage, so the line marks the point from which repairs are logged with their causes.
+        // Log "is watching" only after the initial check of all containers. That check finds damage without an event
+        // that shows the cause. Repairs after this log line are logged with their causes.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
@@ -160,7 +160,8 @@ impl<'a> Watcher<'a> {
 
     /// Checks and repairs the suspected containers, and reports the outcome to the schedule.
     fn check_and_repair(&mut self, mut suspicion: Suspicion, start: Instant) {
-        // Saved results are polled, so there may be new ones that no event has reported yet.
+        // The event for a newly saved result comes from polling, and may be late. So while new containers must be
+        // checked, assume in every round that there are new results.
         suspicion.has_new_results = self.checks_new_results;
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };

@@ -147,8 +147,9 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks that may be damaged. A network may be damaged if
-    /// one of its attachments was not found intact, unless that attachment's repair has failed both earlier and now.
+    /// Returns the repaired attachments, and the names of the networks that may be damaged: those with an attachment
+    /// that was not found intact. An attachment whose repair merely fails again is no sign of new damage, and does not
+    /// count.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
@@ -217,9 +218,12 @@ impl Round<'_> {
 
     /// Restores the links and rules of the overlays that this host needs even without a local container.
     ///
-    /// Restoring an overlay connects a temporary sandbox, so periodic checks, which have no `causes`, skip this step.
-    /// An overlay is restored only if an event may have damaged it, if its retry is due, or if podman has just created
-    /// it (`new_overlays`).
+    /// Restoring an overlay is costly, because it connects a temporary sandbox. So periodic checks, which have no
+    /// `causes`, skip it. An overlay is restored only in these cases:
+    ///
+    /// - An event may have damaged it.
+    /// - The retry of a failed attempt is due.
+    /// - podman has just created it (`new_overlays`).
     fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
         self.failures.retain(|subject| match subject {

@@ -74,8 +74,8 @@ impl Pods {
     }
 }
 
-/// Changes the MTU of a running pod in place. Waiting for pods to be recreated is not enough, because `kubectl drain`
-/// does not evict DaemonSet pods.
+/// Changes the MTU of a running pod in place. Draining the node would not give every pod the new MTU, because
+/// `kubectl drain` does not evict DaemonSet pods.
 fn set_mtu(runtime: &Runtime, attachment: &Attachment, netns: &str, mtu: u32) -> anyhow::Result<()> {
     let Some(changed) = with_mtu(attachment, mtu)? else { return Ok(()) };
 

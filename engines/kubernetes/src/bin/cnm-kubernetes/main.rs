@@ -58,7 +58,8 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
     }
 }
 
-/// Runs the daemon until SIGTERM. It leaves the network in place, because every upgrade restarts cnm's pod.
+/// Runs the daemon until SIGTERM. The pod network stays in place afterwards: every upgrade restarts cnm's pod, and must
+/// not disconnect the other pods.
 async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     prepare()?;

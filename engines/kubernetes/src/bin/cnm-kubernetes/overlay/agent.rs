@@ -27,8 +27,8 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
 
     let mut agent = Daemon::new(COMMAND);
     if files::read(files::AGENT).is_some() {
-        // The configuration exists, so this container was restarted. Start the agent without waiting for the API
-        // server, which may be down.
+        // The agent's configuration is left from before a restart of this container. Start the agent with it, without
+        // waiting for the API server, which may be down.
         agent.start()?;
     } else {
         log::info("waiting for the Kubernetes API to deliver the nodes and the Secret with the cluster key");

@@ -41,7 +41,8 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
     if let Some(current) = installed.as_ref().and_then(settings_of) {
         return Ok(settings.overlay(Some(current)));
     }
-    // Any other installed configuration is a routed one, which stays unless `MODE` selects the overlay.
+    // Any other installed configuration belongs to a routed mode (`vxlan`, `direct` or `wireguard`). The node stays
+    // routed unless `MODE` selects the overlay.
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }

@@ -20,7 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// SIGTERM. `agent` is that process, or `None` if it runs in another container.
 pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
-    // The empty placeholder is never started, so it never fails, and stopping it does nothing.
+    // If the agent runs in another container, use a placeholder without a command. The placeholder is never started, so
+    // it never fails, and stopping it does nothing.
     let mut agent = agent.unwrap_or_else(|| Daemon::new(&[]));
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut applied = None;
