@@ -99,9 +99,11 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     }
 }
 
-/// Waits for [`ADDRESS_INTERVAL`], or for a signal. Meanwhile, status requests get `reason` as a problem. Other
-/// requests get no response, so ADD falls back to the agent's state files. The agent only remembers which of their
-/// networks have the option `ingress`.
+/// Waits for [`ADDRESS_INTERVAL`], or for a signal, while this host has no address. Requests are handled as follows:
+///
+/// - A status request gets `reason` as a problem.
+/// - Any other request gets no response, which makes ADD fall back to the agent's state files. If the request's network
+///   has the option `ingress`, the agent remembers that.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {

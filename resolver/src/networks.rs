@@ -32,8 +32,9 @@ pub(crate) struct FileVersion {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
-    /// Whether the file is so new that a further change could get the same modification time, and go unnoticed. The
-    /// flag is part of the comparison, so the file is read once more when it has aged.
+    /// Whether the file is so new that a further change could get the same modification time, and go unnoticed. When
+    /// the file has aged, this flag turns false. The `FileVersion` then differs from the cached one, so the resolver
+    /// reads the file once more, and sees any such change.
     is_recent: bool,
 }
 

@@ -34,7 +34,8 @@ pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
-    /// The sandbox file of each attachment, by tag.
+    /// The parsed files that name each attachment's network namespace. The key is the file name (the "tag"), which
+    /// consists of hashes that identify the attachment.
     attachments: HashMap<String, SandboxFile>,
     /// The sandboxes that are served, by the inode of their network namespace.
     open: HashMap<u64, OpenSandbox>,
@@ -303,8 +304,11 @@ impl OpenSandbox {
     }
 }
 
-/// Returns a path that opens a sandbox's network namespace. Tries the saved path, the saved path in the mount namespace
-/// of the process `peer`, and `/proc/PID/ns/net` of all processes.
+/// Returns a path that opens the network namespace that `file` describes. Tries, in this order:
+///
+/// - `file.path`, the namespace path that the plugin has stored
+/// - the same path in the mount namespace of the process `peer`
+/// - `/proc/PID/ns/net` of all processes
 fn find_netns_path(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
     let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
     let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));

@@ -282,8 +282,9 @@ pub enum Response {
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {
-        /// The tunnel address. `None` tells the plugin to use the default route's source address, because other hosts
-        /// may have chosen their tunnel addresses in that way.
+        /// The address at which this host receives VXLAN packets. `None` tells the plugin to use the default route's
+        /// source address. The agent responds with `None` if other hosts may have chosen their addresses in that way,
+        /// because all tunnels of an overlay should use the same underlay network.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

@@ -31,7 +31,8 @@ impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX},{}", self.port)?;
         self.seeds.iter().try_for_each(|seed| write!(f, ",{seed}"))?;
-        // The keys are last, so that a truncated token is not valid.
+        // Put the keys last, because the parser notices a missing or incomplete key. It could not notice that a token
+        // was cut off in the list of addresses.
         if self.keys.is_empty() { write!(f, ",{INSECURE}") } else { write!(f, ",{}", self.keys.join(",")) }
     }
 }

@@ -133,12 +133,14 @@ impl Directory {
         list(&self.sandboxes())
     }
 
-    /// Whether the attachment `tag` has a sandbox file, valid or not.
+    /// Whether an attachment has a sandbox file (the file that names its network namespace), valid or not. `tag` is the
+    /// file's name: the hashes that identify the attachment.
     pub(crate) fn has_sandbox(&self, tag: &str) -> bool {
         self.sandboxes().join(tag).exists()
     }
 
-    /// Reads the sandbox file of the attachment `tag`. Returns `None` if the file is missing or invalid.
+    /// Reads the file that names an attachment's network namespace. `tag` is the file's name: the hashes that identify
+    /// the attachment. Returns `None` if the file is missing or invalid.
     pub fn read_sandbox(&self, tag: &str) -> Result<Option<SandboxFile>, KernelError> {
         Ok(read(&self.sandboxes().join(tag))?.and_then(|text| SandboxFile::parse(&text)))
     }

@@ -49,7 +49,7 @@ pub struct HostDns {
 
 impl HostDns {
     /// Creates the DNS server handle for one plugin call. `sandbox` is the path of the container's network namespace.
-    /// With `keeps_sandbox`, this path is used only if the attachment has no saved path yet.
+    /// With `keeps_sandbox`, a namespace path that an earlier ADD has stored for the resolver takes precedence.
     #[must_use]
     pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
@@ -195,8 +195,10 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
 }
 
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
-/// `remove` deletes the attachments' lines from the network's file. `find_sandboxes` returns the tags of the sandbox
-/// files to delete.
+///
+/// - `remove` deletes the attachments' lines from the network's file of DNS names.
+/// - `find_sandboxes` returns the names of the sandbox files to delete. Each such file tells the resolver one
+///   attachment's network namespace.
 ///
 /// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(

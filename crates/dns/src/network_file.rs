@@ -22,8 +22,8 @@ use model::{DnsEntry, Owner, is_domain_name};
 const REMOTE: char = '@';
 /// Separates the id of a remote container from the round-trip time to its host, in microseconds.
 const ROUND_TRIP: char = '+';
-/// The placeholder for the id and the tag of a container that podman's `dnsname` has connected. Only its address
-/// identifies such a container.
+/// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
+/// and names, so the placeholder stands in for the container id and for the hash that identifies the attachment.
 const FOREIGN: &str = "-";
 
 /// A container on another host of an overlay.
@@ -140,7 +140,7 @@ impl NetworkFile {
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
         let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([FOREIGN]).collect();
         let line = line(FOREIGN, &[address], &names);
-        // `names` always ends with the placeholder tag, so a single item means that no name is valid.
+        // The last item of `names` is always the placeholder `FOREIGN`, so a single item means that no name is valid.
         if names.len() > 1 && !self.local.contains(&line) {
             self.local.push(line);
         }

@@ -46,8 +46,9 @@ impl SandboxFile {
         Some(Self { path: path.to_owned(), inode, cookie, network: network.to_owned(), has_own_resolver })
     }
 
-    /// Whether two attachments have the same network namespace. The kernel reuses the inodes of deleted namespaces, so
-    /// this also compares the cookies, or else the paths.
+    /// Whether two attachments have the same network namespace. Equal inodes are no proof, because the kernel reuses
+    /// the inodes of deleted namespaces. So this also compares the cookies (`SO_NETNS_COOKIE`), which are never reused.
+    /// If a cookie is unknown, the two paths must be equal, or both lead to the inode.
     #[must_use]
     pub fn has_same_netns(&self, other: &Self) -> bool {
         self.inode == other.inode

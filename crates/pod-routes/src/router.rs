@@ -151,7 +151,8 @@ impl Router {
         update
     }
 
-    /// Changes the kernel's entries for the node `name`, unless the change also affects other nodes or the rules.
+    /// Updates only the kernel entries that lead to the node `name`. Returns `NeedsFullSync` instead if the node's
+    /// change also affects other nodes, the firewall rules or the list of problems.
     fn update_peer(&mut self, name: &str) -> anyhow::Result<Update> {
         if name == self.settings.node {
             return Ok(Update::NeedsFullSync);

@@ -189,7 +189,8 @@ impl Daemon {
     /// is left. The next ADD starts a new daemon.
     fn end_if_idle(&self, listener: &UnixListener, socket_inode: Option<u64>) -> io::Result<bool> {
         let DaemonSettings { socket, started_by_plugin, .. } = &self.leases.settings;
-        // Check the requests before the leases: a request adds its lease before it finishes, so neither is missed.
+        // Check for running requests first, and for leases second. In the opposite order, a request could add its lease
+        // and finish between the two checks, and the daemon would exit although it has a lease to renew.
         if !started_by_plugin || self.requests.load(Ordering::SeqCst) > 0 || !self.leases.is_empty() {
             return Ok(false);
         }

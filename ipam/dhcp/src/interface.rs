@@ -81,7 +81,7 @@ impl Interface {
     /// Replaces the `former` address and routes with the address and routes of the binding `to`. Safe to repeat after a
     /// failure. `priority` is the configured route metric.
     pub(crate) fn configure(&mut self, former: &FormerConfig, to: &Binding, priority: u32) -> Result<(), Error> {
-        // Without saved routes, the interface did not have the old address, for example because KubeVirt has moved the
+        // `routes` is `None` if the old address was not on the interface, for example because KubeVirt has moved the
         // address to a virtual machine. Leave such an interface unchanged.
         let FormerConfig { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {

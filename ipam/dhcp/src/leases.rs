@@ -224,9 +224,10 @@ impl Leases {
         locked(&self.slots).get(attachment)?.get()
     }
 
-    /// REPAIR: requests a container's address again if its lease is lost. With `request.wait`, this call contacts a
-    /// server, and also does so for a lease that has expired or was refused. Without `request.wait`, a worker thread
-    /// contacts the server later.
+    /// REPAIR: requests a container's address from the DHCP server again.
+    ///
+    /// - With `request.wait`, this call contacts the server itself, if the lease is lost, has expired or was refused.
+    /// - Without `request.wait`, only a lost lease is requested, by a worker thread in the background.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {

@@ -81,8 +81,9 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // The route will be the newest, so it wins a tie. It may share a metric only with a route that it outranked
-        // before: the route of an interface that was connected earlier, and so has a lower index.
+        // Among routes with equal metrics, the kernel uses the newest, which will be this route. So skip the metrics of
+        // other default routes, to take no traffic from them. The exception is a tie that the replaced route had
+        // already won: against an interface that was connected earlier, and so has a lower index.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

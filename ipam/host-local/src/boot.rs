@@ -32,7 +32,8 @@ impl Boot {
     /// Calculates when this host was booted.
     pub(crate) fn of_this_host() -> Self {
         // The boot time is the wall clock minus the uptime. Read the wall clock first, so that a pause between the
-        // reads makes the result too early. A result that is too late could release a running container's address.
+        // reads makes the result too early rather than too late. Reservations older than the boot time are released, so
+        // a late result could release a running container's address.
         let now = wall_clock();
         let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
         // In a container, /run may be on a disk, but /dev is still a tmpfs.
@@ -60,12 +61,11 @@ impl Boot {
         has_other_id && (!self.is_at(time) || wall_clock() < seen)
     }
 
-    /// Returns the time, in nanoseconds since 1970, before which a file's modification time proves that it predates the
-    /// boot.
+    /// Returns a cutoff, in nanoseconds since 1970: a file with an earlier modification time predates the boot.
     ///
-    /// The calculated boot time is too late if NTP has moved the clock forward, or if a virtual machine was paused. So
-    /// the oldest file in /run also limits the result. /run is a tmpfs and empty at boot, so no file of this boot is
-    /// older.
+    /// The cutoff is just before the calculated boot time or the oldest ctime in /run, whichever is earlier. The boot
+    /// time alone is too late if NTP has moved the clock forward, or if a virtual machine was paused. /run is a tmpfs
+    /// that starts empty, so its oldest file shows what the clock read early in this boot.
     ///
     /// This lists a directory, so call it only on the slow path that reads all reservations.
     pub(crate) fn oldest_file_time(&self) -> i64 {

@@ -41,13 +41,16 @@ pub(crate) struct LockedStore<'a, F: FileSystem> {
 }
 
 impl<F: FileSystem> Store<F> {
-    /// Rebuilds the index, and releases the reservations that predate the last boot. The first call after a boot always
-    /// gets here, because an index from an earlier boot is invalid.
+    /// Releases the reservations that predate the last boot, and rebuilds the index (the cache of the reservation
+    /// files). The first call after a boot always gets here, because an index from an earlier boot is invalid.
     ///
-    /// If the clock went back at boot, timestamps do not reveal the old files, so the previous boot's index is used,
-    /// too. If the directory has not changed since that index was written, all reservations are old. If it has changed,
-    /// the reference plugin may have added new ones. Then a file also counts as old if that index lists its container
-    /// and its timestamp is in the future.
+    /// A reservation predates the boot in any of these cases:
+    ///
+    /// - Its file's timestamp is earlier than the boot.
+    /// - The directory has not changed since the previous boot's index was written.
+    /// - The previous boot's index lists its container, and its file's timestamp is in the future.
+    ///
+    /// The last two cases are needed if the clock went back at boot, which makes old files look new.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
         let oldest = boot.oldest_file_time();
@@ -133,7 +136,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Incomplete | Reservation::Other => is_wrong = true,
                 }
             }
-            // Overwriting a file does not change the directory's modification time, so the index may be wrong.
+            // The index may be wrong if somebody has overwritten a reservation's file. An outdated index is detected by
+            // the directory's modification time, which overwriting a file does not change.
             if self.index.is_new() || !(is_wrong || self.index.is_damaged) {
                 return Ok(owned);
             }

@@ -103,10 +103,11 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Records the hosts whose full list of containers has arrived. Call this before each write to the kernel.
+    /// Records the hosts whose full list of containers has arrived. Shortly after a restart, the agent deletes stale
+    /// kernel entries only for these hosts, because it cannot yet tell which entries of other hosts are stale.
     ///
-    /// After a restart, the agent keeps the kernel's entries for all hosts that are not recorded here, because their
-    /// lists may still arrive. So if a host left before it was recorded, its stale entries would be kept, too.
+    /// Call this before each write to the kernel. Otherwise a host could send its list and leave without being
+    /// recorded, and its entries would stay for the rest of the start-up period.
     fn note_complete_hosts(&mut self, cluster: &Cluster) {
         if self.kernel.is_starting() {
             self.kernel.add_complete_hosts(cluster.complete_hosts());

@@ -52,7 +52,7 @@ impl Liveness {
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
                     let has_answered = answers.await;
-                    // The host stays in `pinged` until this task ends, so sleeping here delays the next ping.
+                    // Sleep to delay the next ping: no new ping task starts for this host until this task has ended.
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }

@@ -52,8 +52,10 @@ impl Catalog {
         self.0.insert(name.to_owned(), Entry { changed, network });
     }
 
-    /// Adds a network that exists on this host, unless the catalog already defines a network with that name. The entry
-    /// gets no new timestamp, so that it cannot override a definition that another host has just written.
+    /// Adds a network that exists on this host, unless the catalog already defines a network with that name.
+    ///
+    /// When hosts merge their catalogs, the entry with the later timestamp wins. This entry gets no new timestamp, so
+    /// that it cannot override a definition that another host has just written.
     pub(super) fn keep(&mut self, network: &OverlayDefinition) {
         let entry = self.0.entry(network.name.clone()).or_insert(Entry { changed: 0, network: None });
         entry.network.get_or_insert_with(|| network.clone());

@@ -179,8 +179,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // The host with the lowest id advertises the removed hosts, but must first learn of each removal. So this
-            // host advertises a removal only until another live host does.
+            // Advertising removed hosts is the job of the host with the lowest id, which is not this host. To pass a
+            // removal on to that host, advertise the removal here, too, but only until another live host does.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()

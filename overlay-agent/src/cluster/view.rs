@@ -48,8 +48,8 @@ impl View {
         }
     }
 
-    /// Applies the changed endpoints of another host. Marks the view as outdated instead if that host is not in the
-    /// view, or if two endpoints have the same address.
+    /// Applies another host's changed endpoints to the view, which merges the endpoints of all hosts. If that host is
+    /// not in the view, or if two endpoints have the same address, sets `is_outdated` to request a rebuild instead.
     pub(super) fn apply_remote(&mut self, vni: Vni, host: &Member, changed: &ChangedEndpoints, local: &LocalNetwork) {
         let is_applied = self.try_apply_remote(vni, host, changed, local);
         self.is_outdated |= !is_applied;

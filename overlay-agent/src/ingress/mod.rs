@@ -99,8 +99,9 @@ pub(crate) struct Ingress {
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
     held: Vec<HeldPort>,
-    /// The nftables generation ids at which `held` and `written` were last synchronised with the kernel. Every nftables
-    /// transaction changes the id, so an unchanged id saves listing thousands of ports again.
+    /// The nftables generation ids at which the fields `held` (local containers' ports) and `written` (load-balanced
+    /// ports) last matched the kernel. Every nftables transaction changes the kernel's id. While the id stays the same,
+    /// the agent need not list thousands of ports again.
     held_generation: Option<u32>,
     written_generation: Option<u32>,
     /// The TCP health checks of the local containers' ports.

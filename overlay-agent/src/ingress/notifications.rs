@@ -31,8 +31,10 @@ impl PortChanges {
         Ok(Self { notifications, range: None })
     }
 
-    /// Waits until published ports have changed. A port range is reported once, at its end: otherwise, each transaction
-    /// would make all hosts rewrite the whole range. Cancel safe.
+    /// Waits until published ports have changed. Cancel safe.
+    ///
+    /// `portmap` publishes a large port range in several nftables transactions. This function waits for a pause in such
+    /// a burst, because reporting each transaction would make all hosts rewrite the whole range each time.
     pub(super) async fn next(&mut self) -> io::Result<()> {
         if self.range.is_none() {
             let received = self.notifications.changed().await?;

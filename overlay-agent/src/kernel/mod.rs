@@ -111,8 +111,8 @@ impl OverlayTables {
         self.complete_hosts.extend(hosts);
     }
 
-    /// Whether entries that a previous process wrote for a host must stay, because its endpoints are not all known yet.
-    /// `vtep` is the host's tunnel address.
+    /// Whether to keep the kernel entries that the previous agent process wrote for the host with the tunnel address
+    /// `vtep`. They stay during the start-up period, until that host's full list of endpoints has arrived.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
         self.is_starting() && !self.complete_hosts.contains(&vtep)

@@ -76,10 +76,12 @@ impl Overlay<'_> {
 
     /// Whether an FDB or neighbour entry was written by a control plane, and leads to another host.
     ///
-    /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases. First, it stays set when ADD
-    /// replaces the entry for a container that has moved here. So the entry must also be on the VXLAN device or the
-    /// bridge. Second, the kernel reports the first broadcast entry's flags for all broadcast entries. So a broadcast
-    /// entry also counts if its destination is in `previous_hosts`.
+    /// Such entries have the flag `extern_learn`, but the flag is unreliable in two cases:
+    ///
+    /// - The flag stays set when a container moves to this host, and ADD points its FDB entry to a local veth. So a
+    ///   flagged entry counts only if it is on the VXLAN device or on the bridge itself.
+    /// - The kernel reports the first broadcast entry's flags for all broadcast entries. So a broadcast entry counts
+    ///   even without the flag if its destination is in `previous_hosts`.
     fn is_remote(&self, listed: &ListedEntry, previous_hosts: &BTreeSet<IpAddr>) -> bool {
         match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } if previous_hosts.contains(&vtep) => true,

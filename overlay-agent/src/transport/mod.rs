@@ -308,8 +308,8 @@ impl<D: Datagrams> Worker<D> {
     async fn receive(&mut self, datagram: &[u8], from: SocketAddr) -> Result<(), Rejection> {
         let (header, payload) = self.keys.borrow().open(datagram)?;
         if header.to != self.session {
-            // Send the right session id, unless the datagram is itself the answer to a handshake. Answers must not
-            // trigger each other.
+            // The sender does not know this process's session id, so send the id in a handshake. Do not reply if the
+            // datagram is itself such a reply, or two agents could answer each other forever.
             let is_answer = header.parts == 0 && header.to != 0;
             if !is_answer {
                 self.send_empty(from, header.from).await;

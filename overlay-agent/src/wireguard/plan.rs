@@ -133,8 +133,8 @@ impl Planner {
         let first = Attempt { endpoints: endpoints.clone(), count: 0, time: None };
         let attempt = self.attempts.entry(host.id).or_insert_with(|| first.clone());
         let has_changed = attempt.endpoints != endpoints;
-        // Start over if the host has moved or is connected. A connected host behind NAT needs no new endpoint, because
-        // WireGuard learns it from the host's packets.
+        // Restart the count of connection attempts if the host's possible UDP addresses have changed, or if the host is
+        // connected. For a connected host behind NAT, set no address: WireGuard learns it from the host's packets.
         if has_changed || is_connected(peer) {
             *attempt = first;
         }

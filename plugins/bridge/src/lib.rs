@@ -243,12 +243,13 @@ impl Bridge {
 }
 
 impl Bridge {
-    /// Returns the MAC address that is derived from the container's IP address. With it, ADD need not announce the
-    /// address to all ports of the bridge, because the neighbours' ARP entries stay valid.
+    /// Derives the container's MAC address from its IP address. A reused IP address then has the same MAC address as
+    /// before, so the neighbours' ARP entries stay valid, and ADD need not send gratuitous ARP to all bridge ports.
     ///
-    /// Returns `None` where a derived address could do harm. A bridge without gateway may be connected to a LAN, whose
-    /// switches remember where a MAC address was. A DHCP server knows the container by the MAC address that it had when
-    /// it got its IP address.
+    /// Returns `None` if a MAC address is configured, or where a derived address could do harm, for example:
+    ///
+    /// - A bridge without gateway may be connected to a LAN, whose switches remember where a MAC address was.
+    /// - A DHCP server knows the container by the MAC address with which it requested its IP address.
     fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
         let ipam = self.ipam.as_deref();
         match (self.other_hosts, &lease.ips[..]) {

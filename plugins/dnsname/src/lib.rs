@@ -89,16 +89,17 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
     }
 }
 
-/// Returns whether the network is internal. A chained plugin does not see the driver's key `internal`, so this infers
-/// it from the routes and routing rules. `gateways` are the gateway addresses that this host has.
+/// Returns whether the network is internal. The key `internal` belongs to the main plugin, such as `bridge`, and a
+/// chained plugin does not see it. So this infers the value from the routes and routing rules. `gateways` are the
+/// gateway addresses that this host has.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
     }
     let has_host_link = previous.interfaces.iter().any(|interface| interface.sandbox.is_empty());
     if has_host_link && !gateways.is_empty() {
-        // The host is the gateway. Its driver creates policy routing rules for the network only if the network is
-        // internal.
+        // The host is the gateway. In that case, the main plugin (such as `bridge`) creates policy routing rules for
+        // the network only if the network is internal.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
     // The host is not the gateway, so having no route out of the network is the only sign of an internal network.

@@ -12,8 +12,8 @@ pub(crate) struct AttachedContainer {
     pub(crate) device: Option<String>,
     /// Whether the containers of the network can share firewall rules.
     ///
-    /// This requires that a cnm driver attached the container: its DEL removes the shared rules with the last
-    /// container.
+    /// This requires that the main plugin, such as `bridge`, is cnm's. Only cnm's main plugins remove the shared rules
+    /// on the DEL of the network's last container.
     pub(crate) shared: bool,
 }
 

@@ -7,7 +7,7 @@
 use cni::{AddResult, Error, Request};
 use model::{Context, Driver, ExistingLinks, Isolation, Join, Owner};
 
-/// The driver of the plugin `host`. Its configuration has no keys of its own.
+/// Implements the plugin `host`. Its configuration has no keys of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Host;
 

@@ -5,7 +5,7 @@
 use cni::{AddResult, Error, Request};
 use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
 
-/// The driver of the plugin `loopback`. If it runs after another plugin, it returns the result of that plugin.
+/// Implements the plugin `loopback`. If it runs after another plugin, it returns the result of that plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loopback {
     previous: Option<AddResult>,

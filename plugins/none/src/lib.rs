@@ -5,7 +5,7 @@
 use cni::{AddResult, Error, Request};
 use model::{Context, Driver, Endpoint, ExistingLinks, Join, Mac, Netns, Owner, Resource};
 
-/// The driver of the plugin `none`. Its configuration has no keys of its own.
+/// Implements the plugin `none`. Its configuration has no keys of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoNetwork;
 

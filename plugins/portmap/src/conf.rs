@@ -63,9 +63,10 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // Refuse a host port that is already in use in two cases. `cnm connect` and cnm's Docker and podman drivers
-            // request this with `STRICT_PORTS`. nerdctl normally refuses such a port itself, but it searches only the
-            // iptables rules, and so can miss ports that cnm publishes with nftables.
+            // If a host port is in use, the container normally waits to get it. The port is refused in two cases:
+            // - The key `STRICT_PORTS` is set. `cnm connect` and cnm's Docker and podman drivers set it.
+            // - nerdctl calls ADD. nerdctl means to refuse such a port itself, but it searches only the iptables rules,
+            //   and so can miss ports that cnm publishes with nftables.
             may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
             unusable: Unusable::of(request)?,
         };

@@ -151,8 +151,9 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
     ])
 }
 
-/// Returns whether a next hop is in a subnet of the lease, but is not its gateway. Such a hop has no on-link route, so
-/// routes through it need the flag `onlink`.
+/// Returns whether a next hop is in one of the container's subnets, but is not a gateway. With `ptp`, only the gateway
+/// is on-link, and the rest of the subnet is routed through it. So the kernel accepts a route via such a hop only with
+/// the flag `onlink`.
 fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
     lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
 }

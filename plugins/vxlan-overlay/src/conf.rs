@@ -57,7 +57,8 @@ pub struct Overlay {
     /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
     pub(crate) ipv4_only: bool,
     /// `runtimeConfig.skipIpForward`: the plugin does not set `net.ipv4.ip_forward`. cnm passes this flag when a host
-    /// joins an overlay without a container, because Docker sets its drop policy only if the sysctl is still 0.
+    /// joins an overlay without a container, which may happen before Docker starts. Docker sets the policy of the
+    /// FORWARD chain to DROP only if the sysctl is still 0, so setting it first would disable that protection.
     pub(crate) skip_ip_forward: bool,
 }
 

@@ -224,9 +224,9 @@ impl Overlay {
 
     /// Returns the forwarding database of the VXLAN device.
     ///
-    /// If all hosts are gateways with the same MAC address, a static entry says that this MAC is on this host. An ARP
-    /// request of a container reaches the gateways of all hosts, and all of them answer. The kernel drops the answers
-    /// from other hosts, because they contradict the static entry.
+    /// If all hosts share one gateway address and MAC, all of them answer a container's ARP request for the gateway,
+    /// but only the local answer should arrive. So a static entry maps the gateway's MAC to this host. The kernel then
+    /// drops the answers from other hosts, because they contradict that entry.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
         if self.bridge.is_gateway() && self.vxlan.learning && !self.has_own_gateway() {

@@ -133,8 +133,9 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // A check without `claim` reserves nothing. Keep it, so that a following `Request::Define` can reserve host
-            // subnets before the first ADD. That is unnecessary if the configuration sets the host subnets.
+            // If `check.claim` is false, as for STATUS, the request has reserved no address ranges for this host.
+            // Remember the request, so that a following `Request::Define` can reserve the ranges, and the first ADD
+            // need not wait for them. Ranges that the configuration sets need no reservation.
             let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
             self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
 

@@ -64,8 +64,9 @@ struct Clock {
 }
 
 impl Clock {
-    /// Adds the time since the last call. Calls come every `CHECK_INTERVAL`, so a much longer gap means that the
-    /// process was suspended, and is capped.
+    /// Advances the clock by the time since the last call, but by at most twice `CHECK_INTERVAL`, the normal gap
+    /// between calls. A longer gap means that this process was suspended and could receive no heartbeats. Counting that
+    /// time would make the other hosts look dead.
     fn advance(&mut self) {
         let now = Instant::now();
         self.now += (now - self.last).min(CHECK_INTERVAL * 2);

@@ -315,8 +315,9 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // A host without a claim may still use the host subnet that 0.1.0-beta derives from its address. That
-                // host cannot yield, so it gets the earliest possible time, 0.
+                // A host that has reserved nothing may still use the address range that 0.1.0-beta derives from the
+                // host's IP address. Such a host cannot switch to another range, so it must win any conflict. The
+                // earliest reservation wins, so give it the time 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of(host, 0));
