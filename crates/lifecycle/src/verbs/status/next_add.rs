@@ -113,7 +113,7 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
     Err(unusable(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
 }
 
-/// Fails if the host link `name` has another address in place of `wanted`, which is one of the addresses in `resources`.
+/// Fails if the host link `name` has another address in place of `wanted`, one of the addresses in `resources`.
 fn refuse_other_address(
     session: &mut Session<'_>,
     name: &str,
