@@ -35,9 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The command that runs an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// `cnm install`, whose output reports on connections and firewalls only if the host has containers.
+    /// `cnm install`. It omits the summary of the container repair if the host has no containers or published ports.
     Install,
-    /// `cnm upgrade`, whose output always reports on connections and firewalls.
+    /// `cnm upgrade`. It prints the summary of the container repair even on a host without containers.
     Upgrade,
 }
 

@@ -15,7 +15,7 @@ pub enum Purpose {
     Feature,
 }
 
-/// A key that only cnm's plugin has.
+/// A configuration key that a cnm plugin supports, but that other projects' plugins of the same name ignore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnKey {
     /// The type of the plugin.

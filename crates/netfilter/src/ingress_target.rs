@@ -1,8 +1,8 @@
 //! The DNAT rules inside a sandbox that translate ingress addresses to the container's own address. An ingress address
 //! is an alias to which another host forwards connections for this container. Each host uses a different alias.
 //!
-//! Conntrack changes the source of each response back to the ingress address. That address shows the container's host
-//! which other host has redirected the connection.
+//! Conntrack changes the source of each response back to the ingress address. The container's host uses this source
+//! address to route the response back to the host that forwarded the connection.
 
 use model::{Family, IngressTarget, KernelError, ingress_addresses};
 

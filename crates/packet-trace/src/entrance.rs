@@ -21,8 +21,10 @@ pub struct Entrance<'a> {
 }
 
 impl<'a> Entrance<'a> {
-    /// Returns the entrance for the packets that another `machine` sends to `device`. The neighbour and forwarding
-    /// `entries` say which MAC address the last router has, and behind which bridge port it is.
+    /// Returns where to inject a packet so that it seems to arrive at `device` from the remote address `machine`.
+    ///
+    /// Such a packet comes from the next hop towards `machine`. That hop's MAC address and bridge port are looked up in
+    /// `entries`, the kernel's neighbour and FDB entries.
     pub(crate) fn of_machine(
         namespace: &'a Namespace,
         entries: &[ListedEntry],

@@ -115,7 +115,7 @@ impl Interface {
             match self.apply(Change::AddRoute(route.clone()), &[EEXIST]) {
                 Ok(()) => {}
                 Err(error) if belongs_to(route, transition.to) => outcome = Err(error),
-                // Only warn about a route that is not from the lease: its gateway may be outside of the new subnet.
+                // This route is not from the lease, so its gateway may be outside the new subnet. That is not fatal.
                 Err(error) => log::warn(format!(
                     "cannot restore a route after the lease of {} changed: {error}",
                     transition.from.address

@@ -1,12 +1,14 @@
 //! The hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
 //!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts. An absent host is a
-//! member that sends no heartbeats. The catalog is the replicated list of the cluster's networks. A claim is a host's
-//! reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses.
+//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts. The catalog is the
+//! replicated list of the cluster's networks. A claim is a host's reservation of host subnets: the ranges of an
+//! overlay's subnet from which only that host assigns addresses.
 //!
-//! A host is "alive" for 1.3 seconds after each heartbeat, and "unreachable" after five seconds without one. It is
-//! "down" if it is not alive, and also ignores pings or has no valid key. Its containers are disconnected only when it
-//! is down.
+//! A host is "alive" for 1.3 seconds after each heartbeat, and "absent" otherwise. An absent host can also be one or
+//! both of these:
+//!
+//! - "unreachable": it has sent no heartbeat for five seconds, which is long enough to report it to the user.
+//! - "down": it ignores pings or has no valid cluster key. Only then are its containers disconnected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -144,9 +146,9 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Updates the long-term list of hosts from the live hosts, and from the unreachable hosts that they advertise.
+    /// Updates the long-term list of hosts from the live hosts, and from the absent hosts that they advertise.
     ///
-    /// Gossip soon forgets an unreachable host, so the live host with the lowest id advertises such hosts on their
+    /// Gossip soon forgets an absent host, so the live host with the lowest id advertises such hosts on their
     /// behalf. Returns whether the list that this host must advertise has changed.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
@@ -272,7 +274,7 @@ impl Members {
         self.replicas.listening_time() < ANSWER_TIMEOUT
     }
 
-    /// Returns all other hosts with a replicated state, including unreachable hosts that are not yet known to be down.
+    /// Returns all other hosts with a replicated state, including absent hosts that are not yet known to be down.
     pub(crate) fn others(&self) -> impl Iterator<Item = &Member> + Clone {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
@@ -326,7 +328,8 @@ impl Members {
         self.known.to_saved()
     }
 
-    /// Returns the tunnel address for a network whose configuration sets none: normally the agent's own address.
+    /// Returns the VXLAN tunnel address (VTEP) for a network whose configuration sets none: normally the agent's own
+    /// address.
     ///
     /// Returns `None` if another host's tunnel address differs from its agent's address, or may differ because that
     /// host runs a version before 0.2.0. The plugin then takes the default route's source address, as such hosts do, so

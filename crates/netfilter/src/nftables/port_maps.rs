@@ -228,7 +228,8 @@ fn input_rules() -> Vec<Rule> {
     ]
 }
 
-/// Matches packets to published ports at the endpoints' own addresses.
+/// Returns rules, without verdicts, that match packets whose destination is the container side of a published port:
+/// for `-p 8080:80`, the container's address and port 80.
 pub(crate) fn published_ports(family: Family) -> [Rule; 2] {
     let rule = |set| Rule::default().family(family).lookup(&endpoint(Selector::OIFNAME, family), set);
     [rule(&maps(family).hairpins), rule(&maps(family).masqueraded)]

@@ -114,7 +114,7 @@ impl HostRouting<'_> {
                 self.lacks_internet_route = true;
                 return Ok(None);
             }
-            let msg = format!("{} drops its packets to other networks", self.table.describe_refusal(packet)?);
+            let msg = format!("{} drops the container's outgoing packets", self.table.describe_refusal(packet)?);
             return Ok(Some(Error::config(msg).with_details(
                 "the host's own packets are not affected; change that route or rule, or exempt the network from it",
             )));

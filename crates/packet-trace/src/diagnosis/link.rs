@@ -55,7 +55,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let destination = headers.destination.ip();
     if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
-        return Ok(Cause::new(CauseKind::Routing, format!("{route} takes the packet away from {}", owner.name)));
+        let text = format!("{route} diverts the packet away from {}, which has the destination address", owner.name);
+        return Ok(Cause::new(CauseKind::Routing, text));
     }
 
     let source = headers.source.ip();

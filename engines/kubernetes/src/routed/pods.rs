@@ -40,7 +40,10 @@ impl Pods {
             if !endpoint.is_in_use && previously_unused.contains(&attachment) {
                 match detach(&runtime, &locator.resolve(&attachment)) {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
-                    Err(error) => problems.push(Problem::warning(format!("{pod}: {error}"), "")),
+                    Err(error) => {
+                        let msg = format!("cannot free the addresses of {pod}: {error}");
+                        problems.push(Problem::warning(msg, ""));
+                    }
                 }
             } else if !endpoint.is_in_use {
                 self.unused.push(attachment);
