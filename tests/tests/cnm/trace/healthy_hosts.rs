@@ -37,7 +37,9 @@ fn connections_are_in_a_conntrack_zone() {
 fn rules_match_the_bridge_port_of_the_uplink_and_the_routers_mac() {
     let script = "ip -n outside link set eth0 address 02:00:00:00:07:01
         ip address flush dev uplink
+        ip -6 route flush default
         ip link add lan up type bridge
+        sysctl net.ipv6.conf.lan.accept_ra=0
         ip link set uplink master lan
         ip address add 198.51.100.1/24 dev lan
         ip route add default via 198.51.100.2";
