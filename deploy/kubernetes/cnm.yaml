@@ -132,6 +132,7 @@ spec:
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: state, mountPath: /var/lib/cni}
+        - {name: stamp, mountPath: /var/lib/kubelet/cnm}
 
       volumes:
       - {name: pod, emptyDir: {medium: Memory}}
@@ -139,6 +140,8 @@ spec:
       - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
       - {name: sandboxes, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
+      # `kubeadm reset` deletes this directory. That keeps new pods from getting addresses of the old podCIDR.
+      - {name: stamp, hostPath: {path: /var/lib/kubelet/cnm, type: DirectoryOrCreate}}
       - {name: socket, hostPath: {path: /run/cnm, type: DirectoryOrCreate}}
       - {name: host-lock, hostPath: {path: /run/cnm.lock, type: FileOrCreate}}
       - {name: network-locks, hostPath: {path: /run/cnm-networks.lock, type: FileOrCreate}}

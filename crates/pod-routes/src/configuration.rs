@@ -16,7 +16,7 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
 
     json!({
         "cniVersion": "1.0.0",
-        "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],
+        "disableGC": true,
         "name": NETWORK,
         "plugins": [
             {"type": "ptp", "mtu": mtu, "ipam": ipam},

@@ -8,6 +8,7 @@
 pub mod daemon;
 pub mod files;
 pub mod install;
+pub mod network_file;
 pub mod node_api;
 pub mod overlay;
 pub mod routed;

@@ -13,6 +13,7 @@ use cnm_tests::{Host, Lan};
 use futures_util::FutureExt;
 use pod_routes::{Node, Nodes, Update};
 use problem::Problem;
+use serde_json::{Value, json};
 
 /// A daemon on its host, and the host's Node object in the API.
 struct TestNode {
@@ -72,6 +73,15 @@ impl TestNode {
         });
         self.send(self.event());
         problems
+    }
+
+    fn network(&self) -> Value {
+        serde_json::from_str(&self.network_file().unwrap()).unwrap()
+    }
+
+    fn change_pod_cidr(&mut self, pod_cidr: &str) {
+        self.object.pod_cidrs = vec![pod_cidr.parse().unwrap()];
+        self.send(self.event());
     }
 
     fn network_file(&self) -> Option<String> {
@@ -175,4 +185,33 @@ fn another_pod_network_that_comes_first_makes_the_node_unready() {
     node.host.write_file("/etc/cni/net.d/05-other.conflist", other_network);
 
     assert_unready(&node.run_round(), "05-other.conflist");
+}
+
+#[test]
+fn additions_of_others_stay_in_the_file_when_cnms_values_change() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.run_round();
+
+    let mut edited = node.network();
+    edited["plugins"].as_array_mut().unwrap().push(json!({"type": "mesh", "port": 4143}));
+    edited["plugins"][1]["snat"] = true.into();
+    node.host.write_file(files::INSTALLED, edited.to_string());
+    node.run_round();
+    assert_eq!(node.network_file(), Some(edited.to_string()), "the file is not even reformatted");
+
+    // Make it a file of 0.3.0 from which someone has deleted a plugin.
+    let mut outdated = edited.clone();
+    outdated["cniVersions"] = json!(["1.0.0", "1.1.0"]);
+    outdated.as_object_mut().unwrap().remove("disableGC").unwrap();
+    outdated["plugins"].as_array_mut().unwrap().remove(2);
+    node.host.write_file(files::INSTALLED, outdated.to_string());
+    node.run_round();
+    assert_eq!(node.network(), edited);
+
+    node.change_pod_cidr("10.244.9.0/24");
+    node.run_round();
+    assert_eq!(node.network()["plugins"][0]["ipam"]["ranges"], json!([[{"subnet": "10.244.9.0/24"}]]));
+    assert_eq!(node.network()["plugins"][3], edited["plugins"][3]);
 }

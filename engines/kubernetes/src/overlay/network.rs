@@ -37,7 +37,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
 
     Ok(json!({
         "cniVersion": "1.0.0",
-        "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],
+        "disableGC": true,
         "name": NETWORK,
         "plugins": [
             overlay,
@@ -65,7 +65,8 @@ fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Res
 /// Whether the links and pods of the `old` configuration can stay when the `new` configuration replaces it.
 #[must_use]
 pub fn is_compatible(old: &Value, new: &Value) -> bool {
-    ["ipam", "mtu", "encrypted"].into_iter().all(|key| old["plugins"][0][key] == new["plugins"][0][key])
+    let pointers = ["/plugins/0/ipam/ranges", "/plugins/0/mtu", "/plugins/0/encrypted"];
+    pointers.into_iter().all(|pointer| old.pointer(pointer) == new.pointer(pointer))
 }
 
 #[cfg(test)]

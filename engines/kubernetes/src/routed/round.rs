@@ -12,17 +12,16 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use pod_routes::{NETWORK, Nodes, Router, Update};
 use problem::Problem;
-use system::file::Access;
 use system::log;
 
 use super::metrics::Metrics;
 use super::pods::Pods;
 use super::probes::Probes;
 use crate::daemon::run_command;
-use crate::files;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::overlay::settings_of;
 use crate::settings::Settings;
+use crate::{files, network_file};
 
 /// How often the pods are checked for a wrong MTU or a deleted sandbox.
 const PODS_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,7 +141,7 @@ impl RoutedNode {
         if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {
             // This node was deleted or has no podCIDR. Delete the CNI configuration, so that no new pod gets an address
             // from the previous podCIDR, which Kubernetes may give to another node.
-            files::remove(files::INSTALLED)?;
+            network_file::remove()?;
         }
 
         let start = Instant::now();
@@ -153,7 +152,7 @@ impl RoutedNode {
         }
         let wiring = self.router.wiring().context("the node has no routes")?;
         let configuration = pod_routes::configuration(&wiring.pod_cidrs, wiring.mtu);
-        files::write(files::INSTALLED, &format!("{configuration:#}\n"), Access::Public)?;
+        network_file::install(configuration.clone())?;
         self.has_network = true;
 
         if start >= self.pod_visit.due {

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cnm_kubernetes::daemon::{Daemon, LastFailure, run_command};
-use cnm_kubernetes::files;
 use cnm_kubernetes::overlay::network::is_compatible;
+use cnm_kubernetes::{files, network_file};
 use model::OVERLAY_AGENT_POD_SOCKET;
 use pod_routes::NETWORK;
-use system::file::Access;
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -39,6 +38,11 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
             log::info(format!("this node has the network {NETWORK}"));
             watcher.start()?;
             applied = wanted;
+        } else if wanted == applied
+            && let Some(text) = &wanted
+        {
+            // Restore the file if another program has deleted or broken it.
+            failure.report(network_file::install(serde_json::from_str(text)?));
         }
         let waiting = (!has_agent || applied.is_none()).then_some("overlay-agent does not run; see the log");
         // Pass the reason why the node is not ready, if any, to the readiness probe.
@@ -66,7 +70,7 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
         run_command("cnm", &["network", "rm", NETWORK]).await.context(advice)?;
     }
 
-    files::write(files::INSTALLED, wanted, Access::Public)?;
+    network_file::install(serde_json::from_str(wanted)?)?;
     // Despite its name, `--ingress` also sets up an overlay that is a pod network.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)
 }

@@ -1,0 +1,112 @@
+//! Writes the node's CNI configuration. Other programs edit this file, too: Istio and Linkerd append their plugins.
+
+use std::path::Path;
+
+use serde_json::Value;
+use system::file::{self, Access};
+
+use crate::files::{self, INSTALLED};
+
+/// The directory with the stamp: an empty file that exists while the configuration's `podCIDRs` are valid.
+///
+/// `kubeadm reset` empties kubelet's directory, but keeps the CNI configuration. After a new join, pods would get
+/// addresses of the old `podCIDRs` until cnm's pod runs. So the configuration names the stamp as the `resolvConf` of
+/// `host-local`, which assigns no address while that file is missing.
+const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
+
+/// The keys that cnm deletes from the file unless it wants them, each with the JSON pointer of its object.
+///
+/// COMPAT(0.3.0): that release wrote `cniVersions`. With it, Multus returns a result that containerd 1.6 refuses.
+const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
+
+/// Gives the node's CNI configuration the `wanted` values, and keeps what others have added. Does not write the file if
+/// it already has these values.
+pub fn install(mut wanted: Value) -> anyhow::Result<()> {
+    let installed = files::installed().unwrap_or_default();
+    let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
+    let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
+
+    // COMPAT(0.3.0): the manifests of earlier releases do not mount the directory.
+    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf {
+        let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
+        let stamp = format!("{STAMP_DIRECTORY}/{name}");
+        files::write(&stamp, "", Access::Public)?;
+        remove_stamps_except(&name)?;
+        wanted["plugins"][0]["ipam"]["resolvConf"] = stamp.into();
+    }
+
+    let merged = merge(&installed, &wanted);
+    if merged == installed {
+        return Ok(());
+    }
+    files::write(INSTALLED, &format!("{merged:#}\n"), Access::Public)
+}
+
+/// Deletes the node's CNI configuration. Also deletes the stamp, which disables the copies that Multus has made.
+pub fn remove() -> anyhow::Result<()> {
+    files::remove(INSTALLED)?;
+    remove_stamps_except("")
+}
+
+/// Returns the stamp's name for the `ranges` of `host-local`. Users see the name in a pod's error while it is missing.
+fn stamp_name(ranges: &Value) -> String {
+    let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
+    for set in ranges.as_array().into_iter().flatten() {
+        let start = set[0]["rangeStart"].as_str().or(set[0]["subnet"].as_str()).unwrap_or_default();
+        name += &format!("-{}", start.replace('/', "_"));
+    }
+    name
+}
+
+fn remove_stamps_except(current: &str) -> anyhow::Result<()> {
+    let names = file::file_names(Path::new(STAMP_DIRECTORY)).unwrap_or_default();
+    names
+        .iter()
+        .filter(|name| *name != current)
+        .try_for_each(|name| files::remove(&format!("{STAMP_DIRECTORY}/{name}")))
+}
+
+/// Returns the `installed` configuration with the `wanted` values. Additional keys and plugins keep their places. A
+/// configuration that is broken, or that has another main plugin, is replaced.
+pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
+    let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
+    let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];
+    if !has_same_main_plugin || plugins.iter().any(|plugin| !plugin["type"].is_string()) {
+        return wanted.clone();
+    }
+
+    let mut next_position = 0;
+    for plugin in wanted["plugins"].as_array().into_iter().flatten() {
+        if let Some(position) = plugins.iter().position(|other| other["type"] == plugin["type"]) {
+            overwrite(&mut plugins[position], plugin);
+            next_position = position + 1;
+        } else {
+            plugins.insert(next_position, plugin.clone());
+            next_position += 1;
+        }
+    }
+
+    let mut merged = installed.clone();
+    overwrite(&mut merged, wanted);
+    merged["plugins"] = plugins.into();
+    for (pointer, key) in OPTIONAL_KEYS {
+        if wanted.pointer(&format!("{pointer}/{key}")).is_none()
+            && let Some(Value::Object(object)) = merged.pointer_mut(pointer)
+        {
+            object.remove(key);
+        }
+    }
+    merged
+}
+
+/// Copies `wanted` into `target`. Objects keep the keys that `wanted` lacks.
+fn overwrite(target: &mut Value, wanted: &Value) {
+    match wanted {
+        Value::Object(object) if target.is_object() => {
+            for (key, value) in object {
+                overwrite(&mut target[key], value);
+            }
+        }
+        _ => *target = wanted.clone(),
+    }
+}
