@@ -215,3 +215,34 @@ fn additions_of_others_stay_in_the_file_when_cnms_values_change() {
     assert_eq!(node.network()["plugins"][0]["ipam"]["ranges"], json!([[{"subnet": "10.244.9.0/24"}]]));
     assert_eq!(node.network()["plugins"][3], edited["plugins"][3]);
 }
+
+#[test]
+fn a_first_file_that_delegates_to_cnm_is_a_fault_only_if_its_pods_get_something_else() {
+    const MULTUS: &str = "/etc/cni/net.d/00-multus.conf";
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.run_round();
+
+    let thin = json!({"name": "multus", "type": "multus", "delegates": [node.network()]});
+    node.host.write_file(MULTUS, thin.to_string());
+    assert_eq!(node.run_round(), []);
+    node.change_pod_cidr("10.244.9.0/24");
+    assert_unready(&node.run_round(), "with another podCIDR");
+
+    let thick =
+        json!({"name": "multus", "type": "multus-shim", "clusterNetwork": "/host/etc/cni/net.d/10-cnm.conflist"});
+    node.host.write_file(MULTUS, thick.to_string());
+    assert_eq!(node.run_round(), []);
+
+    let _pod = node.host.sandbox("pod");
+    let saved = json!({
+        "kind": "cniCacheV1", "containerId": "pod", "ifName": "eth0", "networkName": "multus", "netns": "/run/netns/pod",
+    });
+    node.host.write_file("/var/lib/cni/results/multus-pod-eth0", saved.to_string());
+    assert_unready(&node.run_round(), "new pods get the network of");
+
+    let veth = model::Owner::new(pod_routes::NETWORK, "pod", "eth0").host_link();
+    node.host.run(&format!("ip link add {veth} type veth peer name eth0 netns pod"));
+    assert_eq!(node.run_round(), []);
+}

@@ -4,6 +4,7 @@
 pub mod metrics;
 mod ping;
 mod pods;
+mod preceding_file;
 mod probes;
 mod round;
 mod saved_mtu;

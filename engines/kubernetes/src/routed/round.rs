@@ -6,7 +6,6 @@
 //! with the kernel is pending. A critical problem makes cnm's pod unready.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -16,6 +15,7 @@ use system::log;
 
 use super::metrics::Metrics;
 use super::pods::Pods;
+use super::preceding_file;
 use super::probes::Probes;
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
@@ -160,7 +160,7 @@ impl RoutedNode {
             self.pod_visit = PeriodicStep { problems, due: start + PODS_INTERVAL };
         }
 
-        let mut problems = Vec::from_iter(find_preceding_network()?);
+        let mut problems = Vec::from_iter(preceding_file::examine(&configuration)?);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
         Ok(problems)
@@ -198,16 +198,4 @@ fn critical(error: &anyhow::Error) -> Problem {
 
 fn connectivity(problems: &[Problem]) -> Connectivity {
     if problems.iter().any(Problem::is_critical) { Connectivity::CutOff } else { Connectivity::Connected }
-}
-
-/// Reports a network file that sorts before cnm's file, because the runtime connects pods to the first network.
-fn find_preceding_network() -> anyhow::Result<Option<Problem>> {
-    let cnm_file = Path::new(files::INSTALLED);
-    match libcni::configuration::first_file(&cnm_file.with_file_name(""))? {
-        Some(first) if first != cnm_file => {
-            let msg = format!("new pods get the network of {}, because that file sorts first", first.display());
-            Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")))
-        }
-        _ => Ok(None),
-    }
 }

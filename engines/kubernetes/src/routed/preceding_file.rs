@@ -1,0 +1,74 @@
+//! Examines a CNI configuration that sorts before cnm's, because the runtime uses only the first one for pods.
+//!
+//! Such a file is a fault if it belongs to another pod network. It is fine if it delegates to cnm's network, as the
+//! files of Multus and Istio do.
+
+use std::fs;
+use std::path::Path;
+
+use libcni::configuration::first_file;
+use libcni::runtime::Runtime;
+use linux::Linux;
+use model::{Kernel, LinkName, Netns, Owner};
+use pod_routes::NETWORK;
+use problem::Problem;
+use serde_json::Value;
+
+use crate::files::INSTALLED;
+use crate::network_file::merge;
+
+const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
+
+/// Reports a preceding file through which new pods do not get cnm's current `configuration`.
+pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
+    let own_file = Path::new(INSTALLED);
+    let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
+    let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
+
+    // Until a pod has started, only the file's content shows where it leads. Multus names a network or a file.
+    let text = content.to_string();
+    let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
+    if !have_pods_got_cnm(&file, content["name"].as_str().unwrap_or_default())?.unwrap_or(mentions_cnm) {
+        let msg = format!("new pods get the network of {}, because that file sorts first", file.display());
+        return Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")));
+    }
+
+    let Some(copy) = find_copy(&content).filter(|copy| merge(copy, configuration) != **copy) else { return Ok(None) };
+    let msg = format!("new pods get an outdated copy of cnm's network from {}", file.display());
+    let ranges = "/plugins/0/ipam/ranges";
+    if copy.pointer(ranges) != configuration.pointer(ranges) {
+        return Ok(Some(Problem::critical(format!("{msg}, with another podCIDR"), COPY_ADVICE)));
+    }
+    Ok(Some(Problem::error(msg, COPY_ADVICE)))
+}
+
+/// Whether a pod that the runtime has connected to the `network` in `file` has an interface in cnm's network. `None` if
+/// no running pod has started since the file was last changed.
+fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>> {
+    let cache = Runtime::from_environment().cache;
+    let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
+    let mut host = Linux::open(None)?;
+
+    let mut answer = None;
+    for pod in cache.read_network(network).unwrap_or_default().attachments {
+        if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
+            continue;
+        }
+        let veth = Owner::new(NETWORK, &pod.container_id, &pod.ifname).host_link();
+        if host.link(Netns::Host, &LinkName::Name(veth))?.is_some() {
+            return Ok(Some(true));
+        }
+        answer = Some(false);
+    }
+    Ok(answer)
+}
+
+/// Finds a copy of cnm's configuration anywhere in another configuration.
+fn find_copy(value: &Value) -> Option<&Value> {
+    match value {
+        Value::Object(_) if value["name"] == NETWORK && value["plugins"].is_array() => Some(value),
+        Value::Object(object) => object.values().find_map(find_copy),
+        Value::Array(list) => list.iter().find_map(find_copy),
+        _ => None,
+    }
+}
