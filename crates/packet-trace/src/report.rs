@@ -87,14 +87,25 @@ pub struct Cause {
     #[serde(rename = "reply")]
     pub is_for_reply: bool,
     /// Whether a firewall has dropped the packet in the forward hook of IPv4 or IPv6.
-    #[serde(skip)]
+    #[serde(rename = "forwardHook")]
     pub is_in_forward_hook: bool,
+    /// Whether the rule belongs to a known engine for Kubernetes network policies.
+    #[serde(rename = "networkPolicy")]
+    pub is_network_policy: bool,
 }
 
 impl Cause {
     /// Returns a cause without advice.
     pub fn new(kind: CauseKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into(), advice: None, rule: None, is_for_reply: false, is_in_forward_hook: false }
+        Self {
+            kind,
+            text: text.into(),
+            advice: None,
+            rule: None,
+            is_for_reply: false,
+            is_in_forward_hook: false,
+            is_network_policy: false,
+        }
     }
 
     /// Adds advice.

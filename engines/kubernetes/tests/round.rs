@@ -246,3 +246,40 @@ fn a_first_file_that_delegates_to_cnm_is_a_fault_only_if_its_pods_get_something_
     node.host.run(&format!("ip link add {veth} type veth peer name eth0 netns pod"));
     assert_eq!(node.run_round(), []);
 }
+
+#[test]
+fn a_lost_api_is_reported_until_it_answers_again() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.run_round();
+
+    node.daemon.handle(Err(anyhow!("connection refused")));
+    node.daemon.recheck_api(async || false).now_or_never().unwrap();
+    assert_unready(&node.run_round(), "the API is lost");
+
+    node.daemon.handle(Err(anyhow!("connection refused")));
+    node.daemon.recheck_api(async || true).now_or_never().unwrap();
+    assert_eq!(node.run_round(), []);
+}
+
+#[test]
+fn a_path_that_drops_large_packets_is_reported() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut first = TestNode::listed(&lan, 1);
+    let mut second = TestNode::listed(&lan, 2);
+    first.run_round();
+    second.run_round();
+    first.send(second.event());
+    second.send(first.event());
+    second.run_round();
+
+    second.host.run("iptables -A INPUT -m length --length 1500 -j DROP");
+    for _ in 0..3 {
+        first.run_round();
+    }
+    assert_unready(&first.run_round(), "drops packets of the pods' full MTU");
+    second.host.run("iptables -F INPUT");
+    assert_eq!(first.run_round(), []);
+}

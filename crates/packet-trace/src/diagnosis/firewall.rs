@@ -36,6 +36,8 @@ const OWNERS: [(&str, &str); 8] = [
     ("f2b-", "fail2ban"),
     ("libvirt", "libvirt"),
 ];
+/// The chain prefixes of kube-router, and the table of kube-network-policies.
+const POLICY_ENGINES: [&str; 4] = ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies"];
 /// The chains that cnm and Docker create for the administrator's own rules.
 const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 
@@ -71,6 +73,8 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         };
         Cause { advice, is_in_forward_hook, ..Cause::new(CauseKind::Firewall, text) }
     };
+    cause.is_network_policy =
+        POLICY_ENGINES.iter().any(|name| rule.chain.starts_with(name) || rule.table_name() == *name);
     let chain = rule.chain.clone();
     cause.rule = Some(Box::new(DroppingRule { table: rule.table(), chain, text, matched: rule.clone(), callers }));
     Ok(cause)

@@ -1,6 +1,7 @@
 //! Reconciles a node in the routed modes (`vxlan`, `direct` and `wireguard`). [`RoutedNode`] runs the periodic
 //! reconciliation, and the crate `pod_routes` changes the kernel.
 
+mod forwarding;
 pub mod metrics;
 mod ping;
 mod pods;

@@ -6,21 +6,29 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use monitoring::echo;
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 
 const TIMEOUT: Duration = Duration::from_millis(700);
+const BUFFER_BYTES: usize = 4 << 20;
+/// The `size` of a ping without padding.
+pub(super) const SMALLEST: u32 = 0;
 
 /// Sends one echo request from `source` to each destination, and returns the destinations that reply.
+/// Each request is padded to `size` bytes, including its IP header.
 pub(super) fn ping_all(
     source: IpAddr,
     destinations: impl Iterator<Item = IpAddr>,
     identifier: u16,
+    size: u32,
 ) -> io::Result<BTreeSet<IpAddr>> {
     let socket = open_icmp_socket(source)?;
     let mut awaited = BTreeSet::new();
     for destination in destinations {
         // The upper 16 bits are the ICMP identifier. The lower 16 bits are the sequence number, which is always 0.
-        let request = echo::request(destination, u32::from(identifier) << u16::BITS);
+        let mut request = echo::request(destination, u32::from(identifier) << u16::BITS);
+        let ip_header_length = if source.is_ipv6() { 40 } else { 20 };
+        request.resize(request.len().max(size.saturating_sub(ip_header_length) as usize), 0);
         // Sending fails for a destination without a route, which then counts as not replying.
         if socket.send_to(&request, (destination, 0)).is_ok() {
             awaited.insert(destination);
@@ -51,6 +59,9 @@ fn open_icmp_socket(source: IpAddr) -> io::Result<UdpSocket> {
         IpAddr::V4(_) => Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?,
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?,
     };
+    // Ignore errors: the default buffers are too small only for many pings with jumbo frames.
+    let _ = setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES);
+    let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
     socket.bind(&SocketAddr::new(source, 0).into())?;
     Ok(socket.into())
 }

@@ -13,6 +13,7 @@ use pod_routes::NETWORK;
 use problem::Problem;
 use system::log;
 
+use super::forwarding::PodAddress;
 use super::saved_mtu::with_mtu;
 
 /// The pods of this node.
@@ -21,6 +22,8 @@ pub(crate) struct Pods {
     /// The attachments whose sandbox was missing at the previous call of `visit`. Their addresses are freed only if the
     /// next call finds them again, because the runtime may be about to call DEL itself.
     unused: Vec<Attachment>,
+    /// The addresses of the pods that were running at the last call of `visit`.
+    pub(crate) running: Vec<PodAddress>,
 }
 
 impl Pods {
@@ -30,6 +33,7 @@ impl Pods {
         let runtime = Runtime::from_environment();
         let locator = Locator::default();
         let previously_unused = std::mem::take(&mut self.unused);
+        self.running.clear();
         let mut problems = Vec::new();
         let mut outside_pod_cidr = Vec::new();
         let mut hidden = Vec::new();
@@ -57,7 +61,10 @@ impl Pods {
                 // `cnm repair --watch` cannot restore the pod's host ports if another program deletes their rules.
                 hidden.push(format!("{pod} in {}", attachment.netns));
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
-                problems.push(Problem::warning(format!("{pod}: {error:#}"), ""));
+                problems.push(Problem::warning(format!("cannot change the MTU of {pod}: {error:#}"), ""));
+            } else {
+                self.running
+                    .extend(attachment.ips().map(|address| PodAddress { address, netns: endpoint.netns.clone() }));
             }
         }
 

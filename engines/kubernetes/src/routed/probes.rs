@@ -1,7 +1,8 @@
 //! Finds out whether the pods of other nodes can be reached.
 //!
 //! A ping from this node's gateway address to another node's gateway address takes the same path as pods' packets.
-//! Each round pings the next few nodes, and again every address that has not replied.
+//! Each round pings the next few nodes, and again every address that has not replied. The pings have the full MTU
+//! of the pods.
 //!
 //! A round is one iteration of the daemon's reconciliation loop. A node's gateway address is the first address of its
 //! `podCIDR`.
@@ -17,7 +18,7 @@ use pod_routes::{Mode, Nodes, Path, Wiring};
 use problem::{Problem, Severity};
 use system::message::and_more;
 
-use super::ping::ping_all;
+use super::ping::{SMALLEST, ping_all};
 
 /// How many nodes are pinged in each reconciliation round. Successive rounds cycle through all nodes.
 const SAMPLE_SIZE: usize = 16;
@@ -48,6 +49,10 @@ pub(crate) struct Probes {
     cursor: String,
     /// For each target that has missed its last ping, the number of rounds without a reply.
     misses: BTreeMap<ProbeTarget, u8>,
+    /// The addresses that have answered only a small ping in this round.
+    only_small: BTreeSet<IpAddr>,
+    /// For each address family, one address that has answered in this round.
+    pub(crate) reachable: Vec<IpAddr>,
     /// The ICMP identifier of the current round.
     round: u16,
     /// Whether another node has ever replied, or this node has been alone in the cluster.
@@ -55,7 +60,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Runs one round of pings, which waits less than a second for each address family. `wiring` has this node's
+    /// Runs one round of pings, which waits less than two seconds for each address family. `wiring` has this node's
     /// `podCIDRs`, and its routes to the other nodes.
     ///
     /// # Errors
@@ -67,10 +72,16 @@ impl Probes {
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
 
         self.round = self.round.wrapping_add(1);
+        self.only_small.clear();
+        self.reachable.clear();
         let mut replied = BTreeSet::new();
         for source in wiring.pod_cidrs.iter().copied().filter_map(first_address) {
             let destinations = gateways.iter().copied().filter(|gateway| gateway.is_ipv4() == source.is_ipv4());
-            replied.extend(ping_all(source, destinations, self.round)?);
+            let large = ping_all(source, destinations.clone(), self.round, wiring.mtu)?;
+            let silent = destinations.filter(|gateway| !large.contains(gateway));
+            self.only_small.extend(ping_all(source, silent, self.round, SMALLEST)?);
+            self.reachable.extend(large.first());
+            replied.extend(large);
         }
         Ok(self.judge(&sample, &replied, wiring.advertisement.mode))
     }
@@ -111,7 +122,11 @@ impl Probes {
                 let mut unreachable = self.unreachable_targets().filter(is_in_group);
                 if let Some(first) = unreachable.next() {
                     let severity = severity(&Vec::from_iter(sample.iter().filter(is_in_group)), replied);
-                    problems.push(describe(first, unreachable.count(), mode, severity));
+                    if self.only_small.contains(&first.gateway) {
+                        problems.push(describe_small_mtu(first, severity));
+                    } else {
+                        problems.push(describe(first, unreachable.count(), mode, severity));
+                    }
                 }
             }
         }
@@ -164,6 +179,12 @@ fn targets_of(name: &str, wiring: &Wiring, nodes: &Nodes) -> Vec<ProbeTarget> {
 fn severity(pinged: &[&ProbeTarget], replied: &BTreeSet<IpAddr>) -> Severity {
     let replies = pinged.iter().filter(|target| replied.contains(&target.gateway)).count();
     if replies * 2 < pinged.len() { Severity::Critical } else { Severity::Error }
+}
+
+fn describe_small_mtu(target: &ProbeTarget, severity: Severity) -> Problem {
+    let msg =
+        format!("the path to node {} carries small packets, but drops packets of the pods' full MTU", target.node);
+    Problem::new(severity, msg, "set MTU to a smaller value, or raise the MTU of the network between the nodes")
 }
 
 fn describe(target: &ProbeTarget, further_nodes: usize, mode: Mode, severity: Severity) -> Problem {

@@ -9,10 +9,12 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use model::Family;
 use pod_routes::{NETWORK, Nodes, Router, Update};
 use problem::Problem;
 use system::log;
 
+use super::forwarding::Forwarding;
 use super::metrics::Metrics;
 use super::pods::Pods;
 use super::preceding_file;
@@ -30,6 +32,7 @@ const PODS_INTERVAL: Duration = Duration::from_secs(10);
 const ROUTES_PAUSE_FACTOR: u32 = 200;
 /// The longest pause between two comparisons of all routes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
+const API_ADVICE: &str = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must name the API server";
 
 /// The cached result and the next due time of a check that is too expensive to run in every reconciliation round.
 struct PeriodicStep {
@@ -57,6 +60,8 @@ pub struct RoutedNode {
     pods: Pods,
     pod_visit: PeriodicStep,
     probes: Probes,
+    /// The checks of the forward hook, for IPv4 and IPv6.
+    forwarding: [Forwarding; 2],
 }
 
 impl RoutedNode {
@@ -72,6 +77,7 @@ impl RoutedNode {
             pods: Pods::default(),
             pod_visit: PeriodicStep::due_now(),
             probes: Probes::default(),
+            forwarding: Default::default(),
         })
     }
 
@@ -94,6 +100,14 @@ impl RoutedNode {
         }
     }
 
+    /// After an error of the watch, asks `answers` whether the API works again. A watch that has recovered stays silent
+    /// until a node changes, so it cannot say that itself.
+    pub async fn recheck_api(&mut self, answers: impl AsyncFnOnce() -> bool) {
+        if self.has_nodes && self.api_error.is_some() && answers().await {
+            self.api_error = None;
+        }
+    }
+
     /// Reconciles the node once, and returns its problems. `patch_node` patches this node's object in the API.
     pub async fn run_round(
         &mut self,
@@ -101,11 +115,14 @@ impl RoutedNode {
     ) -> Vec<Problem> {
         if !self.has_nodes {
             let msg = self.api_error.as_deref().unwrap_or("the API has not listed the nodes yet");
-            let advice = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must name the API server";
-            return vec![Problem::critical(msg, advice)];
+            return vec![Problem::critical(msg, API_ADVICE)];
         }
 
         let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
+        if let Some(error) = &self.api_error {
+            let msg = format!("the API is lost, so this node does not learn of new nodes: {error}");
+            problems.push(Problem::critical(msg, API_ADVICE));
+        }
         let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {
             return problems;
         };
@@ -156,14 +173,24 @@ impl RoutedNode {
         self.has_network = true;
 
         if start >= self.pod_visit.due {
-            let problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
-            self.pod_visit = PeriodicStep { problems, due: start + PODS_INTERVAL };
+            let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
+            problems.extend(self.check_forwarding());
+            self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
 
         let mut problems = Vec::from_iter(preceding_file::examine(&configuration)?);
         problems.extend_from_slice(&self.route_comparison.problems);
         problems.extend_from_slice(&self.pod_visit.problems);
         Ok(problems)
+    }
+
+    /// Reports each address family whose packets this node's firewall does not forward for pods.
+    fn check_forwarding(&mut self) -> Vec<Problem> {
+        for (check, family) in self.forwarding.iter_mut().zip(Family::BOTH) {
+            let pods = Vec::from_iter(self.pods.running.iter().filter(|pod| Family::of(pod.address) == family));
+            check.check(&pods, self.probes.reachable.iter().copied().find(|address| Family::of(*address) == family));
+        }
+        self.forwarding.iter().filter_map(|check| check.problem.clone()).collect()
     }
 
     /// Whether a round has written the node's CNI configuration.

@@ -95,7 +95,10 @@ fn is_by_default(cause: &Cause) -> Result<bool, Error> {
     }
     let Some(rule) = &cause.rule else {
         // The kernel does not trace the legacy iptables, so only its default is known.
-        return Ok(default_drop_chains()?.iter().any(|dropping| dropping.chain.ends_with("-legacy")));
+        return Ok(default_drop_chains()
+            .unwrap_or_default()
+            .iter()
+            .any(|dropping| dropping.chain.ends_with("-legacy")));
     };
     for caller in &rule.callers {
         if !caller.is_unconditional()? {

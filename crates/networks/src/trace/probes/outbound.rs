@@ -63,7 +63,7 @@ impl Prober<'_> {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
             // Without a default route in the container or on the host, the probed path may be one that nobody needs.
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
-            if is_needed || cut_off.is_by_default {
+            if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
         }

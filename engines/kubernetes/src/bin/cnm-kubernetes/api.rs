@@ -67,6 +67,11 @@ pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'sta
     watcher(Api::all(client.clone()), watch_config(name)).default_backoff().filter_map(translate).boxed()
 }
 
+/// Whether the API answers a request for the node `name`.
+pub(crate) async fn answers(client: &Client, name: &str) -> bool {
+    matches!(tokio::time::timeout(WRITE_TIMEOUT, watch_nodes(client, Some(name)).next()).await, Ok(Some(Ok(_))))
+}
+
 fn parse_node(node: core::Node) -> Node {
     let advertisement = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
     let status = node.status.unwrap_or_default();

@@ -51,6 +51,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             () = sleep_until(next_round) => {}
         }
 
+        node.recheck_api(async || api::answers(client, &settings.node).await).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
             && let Err(error) = watcher.start()
