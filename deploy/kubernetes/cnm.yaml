@@ -120,7 +120,7 @@ spec:
         securityContext:
           readOnlyRootFilesystem: true
           # NET_RAW pings other nodes. SYS_ADMIN enters the sandboxes of pods, to repair them and to change their MTU.
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN]}
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_PTRACE]}
           appArmorProfile: {type: Unconfined} # the default profile forbids to mount
         volumeMounts:
         - {name: pod, mountPath: /run}
@@ -128,7 +128,7 @@ spec:
         - {name: host-lock, mountPath: /run/cnm.lock}
         - {name: network-locks, mountPath: /run/cnm-networks.lock}
         - {name: sandbox-locks, mountPath: /run/cnm-sandboxes.lock}
-        - {name: sandboxes, mountPath: /run/netns, mountPropagation: HostToContainer}
+        - {name: node-init, mountPath: /node-init, readOnly: true}
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: state, mountPath: /var/lib/cni}
@@ -139,7 +139,8 @@ spec:
       - {name: plugins, hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}}
       - {name: networks, hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
-      - {name: sandboxes, hostPath: {path: /run/netns, type: DirectoryOrCreate}}
+      # With SYS_PTRACE, /proc/1/root shows the sandboxes of new pods, also on a node without shared mounts.
+      - {name: node-init, hostPath: {path: /proc/1}}
       # `kubeadm reset` deletes this directory. That keeps new pods from getting addresses of the old podCIDR.
       - {name: stamp, hostPath: {path: /var/lib/kubelet/cnm, type: DirectoryOrCreate}}
       - {name: socket, hostPath: {path: /run/cnm, type: DirectoryOrCreate}}

@@ -19,11 +19,20 @@ use crate::netns::{NSFS_MAGIC, THREAD_NETNS};
 
 /// The directory of named network namespaces.
 pub const DIRECTORY: &str = "/run/netns";
+/// In cnm's Kubernetes pod, [`DIRECTORY`] is a symbolic link to this path: the same directory, as the node sees it.
+pub const DIRECTORY_OF_NODE: &str = "/node-init/root/run/netns";
+
+/// Returns the directory in which this process creates namespaces. cnm's pod uses its own directory, because it cannot
+/// mount anything in the node's mount namespace.
+fn directory() -> &'static str {
+    let is_in_pod = fs::read_link(DIRECTORY).is_ok_and(|target| target == Path::new(DIRECTORY_OF_NODE));
+    if is_in_pod { "/run/pod/netns" } else { DIRECTORY }
+}
 
 /// Returns the path of a named network namespace.
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(name)
+    Path::new(directory()).join(name)
 }
 
 /// Whether a network namespace can have this name: it must be a valid file name.
@@ -86,7 +95,7 @@ pub fn list() -> io::Result<Vec<(String, bool)>> {
         let is_namespace = is_namespace(&path(&name));
         (name, is_namespace)
     };
-    Ok(file_names(Path::new(DIRECTORY))?.into_iter().map(with_kind).collect())
+    Ok(file_names(Path::new(directory()))?.into_iter().map(with_kind).collect())
 }
 
 /// Whether the file at `path` is a namespace.
@@ -114,13 +123,13 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
 ///
 /// The lock keeps two concurrent processes from both bind-mounting the directory.
 fn prepare_directory() -> io::Result<()> {
-    fs::create_dir_all(DIRECTORY)?;
-    let directory = File::open(DIRECTORY)?;
+    fs::create_dir_all(directory())?;
+    let directory = File::open(directory())?;
     lock_file(&directory)?;
-    let share = || mount(None::<&str>, DIRECTORY, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
+    let share = || mount(None::<&str>, directory(), None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
     // EINVAL: the directory is not a mount point yet.
     if share() == Err(Errno::EINVAL) {
-        mount(Some(DIRECTORY), DIRECTORY, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+        mount(Some(directory()), directory(), None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;
     }
     drop(directory);

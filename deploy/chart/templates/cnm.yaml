@@ -1,4 +1,5 @@
 {{- $image := printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) -}}
+{{- $mountsSandboxes := ne .Values.directories.sandboxes "/run/netns" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -130,7 +131,7 @@ spec:
         securityContext:
           readOnlyRootFilesystem: true
           # NET_RAW pings other nodes. SYS_ADMIN enters the sandboxes of pods, to repair them and to change their MTU.
-          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN]}
+          capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW, SYS_ADMIN{{ if not $mountsSandboxes }}, SYS_PTRACE{{ end }}]}
           appArmorProfile: {type: Unconfined} # the default profile forbids to mount
         volumeMounts:
         - {name: pod, mountPath: /run}
@@ -138,7 +139,11 @@ spec:
         - {name: host-lock, mountPath: /run/cnm.lock}
         - {name: network-locks, mountPath: /run/cnm-networks.lock}
         - {name: sandbox-locks, mountPath: /run/cnm-sandboxes.lock}
+        {{- if $mountsSandboxes }}
         - {name: sandboxes, mountPath: {{ .Values.directories.sandboxes }}, mountPropagation: HostToContainer}
+        {{- else }}
+        - {name: node-init, mountPath: /node-init, readOnly: true}
+        {{- end }}
         - {name: plugins, mountPath: /opt/cni/bin, readOnly: true}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: state, mountPath: /var/lib/cni}
@@ -149,7 +154,12 @@ spec:
       - {name: plugins, hostPath: {path: {{ .Values.directories.plugins }}, type: DirectoryOrCreate}}
       - {name: networks, hostPath: {path: {{ .Values.directories.networks }}, type: DirectoryOrCreate}}
       - {name: state, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
+      {{- if $mountsSandboxes }}
       - {name: sandboxes, hostPath: {path: {{ .Values.directories.sandboxes }}, type: DirectoryOrCreate}}
+      {{- else }}
+      # With SYS_PTRACE, /proc/1/root shows the sandboxes of new pods, also on a node without shared mounts.
+      - {name: node-init, hostPath: {path: /proc/1}}
+      {{- end }}
       # `kubeadm reset` deletes this directory. That keeps new pods from getting addresses of the old podCIDR.
       - {name: stamp, hostPath: {path: /var/lib/kubelet/cnm, type: DirectoryOrCreate}}
       - {name: socket, hostPath: {path: /run/cnm, type: DirectoryOrCreate}}

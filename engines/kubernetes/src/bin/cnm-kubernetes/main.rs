@@ -8,13 +8,14 @@ mod routed;
 
 use std::env;
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use cnm_kubernetes::files;
 use cnm_kubernetes::settings::Settings;
+use linux::named_netns;
 use nix::mount::{MsFlags, mount};
 use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
@@ -74,10 +75,14 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
-/// Makes the readiness probe fail until the pod network exists, and prepares the sysctls and the lock files.
+/// Makes the readiness probe fail until the pod network exists, and prepares the sysctls, sandboxes and locks.
 fn prepare() -> anyhow::Result<()> {
     files::report(Some("the node has no pod network yet"))?;
     make_network_sysctls_writable().context("make /proc/sys/net writable")?;
+    // The manifest mounts either the node's /proc/1, or its directory of sandboxes. The link survives a restart.
+    if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
+        symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY).context("link to the node's sandboxes")?;
+    }
     // kubelet creates the lock files readable by all users, who could then lock them and block the plugins.
     for lock in LOCKS {
         fs::set_permissions(lock, Permissions::from_mode(0o600)).with_context(|| format!("restrict {lock}"))?;
