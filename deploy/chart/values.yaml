@@ -6,11 +6,17 @@ mode: ""
 mtu: ""
 # The subnets to which pods' packets are not masqueraded.
 noMasquerade: []
+# The UDP ports of the tunnels. Empty: 4789 and 4796.
+ports:
+  vxlan: ""
+  wireguard: ""
 
 image:
   repository: localhost/cnm
   # Empty: the version of the chart.
   tag: ""
+  # Empty: the default of Kubernetes.
+  pullPolicy: ""
   pullSecrets: []
 
 # The directories of the nodes.
@@ -31,3 +37,7 @@ api:
 
 resources:
   requests: {cpu: 20m, memory: 48Mi}
+nodeSelector:
+  kubernetes.io/os: linux
+tolerations:
+- operator: Exists

@@ -70,11 +70,10 @@ spec:
     spec:
       hostNetwork: true
       dnsPolicy: Default
-      nodeSelector: {kubernetes.io/os: linux}
+      nodeSelector: {"kubernetes.io/os":"linux"}
       priorityClassName: system-node-critical
       serviceAccountName: cnm
-      tolerations:
-      - operator: Exists
+      tolerations: [{"operator":"Exists"}]
       securityContext:
         seccompProfile: {type: RuntimeDefault}
         seLinuxOptions: {type: spc_t} # for the directories of the node
@@ -83,6 +82,7 @@ spec:
       - name: install
         image: localhost/cnm:0.4.0
         args: [install, /opt/cni/bin]
+        resources: {"requests":{"cpu":"20m","memory":"48Mi"}}
         securityContext:
           readOnlyRootFilesystem: true
           allowPrivilegeEscalation: false
@@ -101,6 +101,9 @@ spec:
         - {name: MTU, value: ""}
         # The subnets to which pods' packets are not masqueraded, with commas between them.
         - {name: NO_MASQUERADE, value: ""}
+        # The UDP ports of the tunnels. Empty: 4789 and 4796.
+        - {name: VXLAN_PORT, value: ""}
+        - {name: WIREGUARD_PORT, value: ""}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: METRICS_ADDRESS, value: "127.0.0.1:9794"}
         readinessProbe:

@@ -67,7 +67,7 @@ spec:
     spec:
       hostNetwork: true
       dnsPolicy: Default
-      nodeSelector: {kubernetes.io/os: linux}
+      nodeSelector: {{ .Values.nodeSelector | default (dict "kubernetes.io/os" "linux") | toJson }}
       priorityClassName: system-node-critical
       serviceAccountName: cnm
       {{- with .Values.image.pullSecrets }}
@@ -76,8 +76,7 @@ spec:
       - name: {{ . }}
       {{- end }}
       {{- end }}
-      tolerations:
-      - operator: Exists
+      tolerations: {{ hasKey .Values "tolerations" | ternary .Values.tolerations (list (dict "operator" "Exists")) | toJson }}
       securityContext:
         seccompProfile: {type: RuntimeDefault}
         seLinuxOptions: {type: spc_t} # for the directories of the node
@@ -85,7 +84,11 @@ spec:
       initContainers:
       - name: install
         image: {{ $image }}
+        {{- with .Values.image.pullPolicy }}
+        imagePullPolicy: {{ . }}
+        {{- end }}
         args: [install, /opt/cni/bin]
+        resources: {{ toJson .Values.resources }}
         securityContext:
           readOnlyRootFilesystem: true
           allowPrivilegeEscalation: false
@@ -96,6 +99,9 @@ spec:
       containers:
       - name: agent
         image: {{ $image }}
+        {{- with .Values.image.pullPolicy }}
+        imagePullPolicy: {{ . }}
+        {{- end }}
         args: [run]
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
@@ -104,6 +110,9 @@ spec:
         - {name: MTU, value: {{ .Values.mtu | default "" | quote }}}
         # The subnets to which pods' packets are not masqueraded, with commas between them.
         - {name: NO_MASQUERADE, value: {{ join "," .Values.noMasquerade | quote }}}
+        # The UDP ports of the tunnels. Empty: 4789 and 4796.
+        - {name: VXLAN_PORT, value: {{ (.Values.ports).vxlan | default "" | quote }}}
+        - {name: WIREGUARD_PORT, value: {{ (.Values.ports).wireguard | default "" | quote }}}
         {{- with .Values.api.host }}
         - {name: KUBERNETES_SERVICE_HOST, value: {{ quote . }}}
         - {name: KUBERNETES_SERVICE_PORT, value: {{ quote $.Values.api.port }}}
