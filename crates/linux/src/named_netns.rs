@@ -124,8 +124,8 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
 /// The lock keeps two concurrent processes from both bind-mounting the directory.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(directory())?;
-    let directory = File::open(directory())?;
-    lock_file(&directory)?;
+    let opened = File::open(directory())?;
+    lock_file(&opened)?;
     let share = || mount(None::<&str>, directory(), None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
     // EINVAL: the directory is not a mount point yet.
     if share() == Err(Errno::EINVAL) {
