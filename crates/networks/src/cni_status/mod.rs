@@ -32,7 +32,7 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 /// support STATUS, or if the user is not root.
 ///
 /// # Errors
-/// The first invalid configuration, or else the error of the first plugin that is not ready.
+/// The error of the first plugin that is not ready.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
@@ -41,19 +41,17 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
         require_root()?;
     }
     let mut all_called = true;
-    let mut errors = Vec::new();
     for plugin in &network.plugins {
         match request_of_1_1_0(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
                 // Also ask for the problems that let ADD succeed, but limit the containers' connectivity.
                 request[ALL_PROBLEMS] = true.into();
-                let status = runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default());
-                errors.extend(status.err());
+                runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
             }
             _ => all_called = false,
         }
     }
-    errors.into_iter().min_by_key(|error| !is_invalid_configuration(error)).map_or(Ok(all_called), Err)
+    Ok(all_called)
 }
 
 /// Builds a plugin's request for GC or STATUS.
