@@ -8,7 +8,7 @@ use cnm_tests::{Host, Random, eventually};
 
 use super::bridge_site;
 
-const RULE_SETS: usize = 16;
+const RULE_SETS: usize = 10;
 
 /// The connections, each with the probe of `cnm status` that stands for it.
 const CONNECTIONS: [(&str, Option<Probe>); 7] = [

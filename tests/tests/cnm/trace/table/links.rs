@@ -38,7 +38,8 @@ rows! {
         .cause("mtu", &["1400"]);
     the_uplinks_mtu_is_too_small_for_ipv6: "client 2001:db8:51::2 --size 1400", network = PTP =>
         Outage::after("ip link set uplink mtu 1300").cause("mtu", &["1300"]);
-    the_servers_mtu_is_too_small: "client 10.80.0.3 --size 1500", network = "-o mtu=1500" =>
+    // A container may change its own MTU, so `cnm status` finds no problem.
+    the_servers_mtu_is_too_small: "client 10.80.0.3 --size 1500" =>
         Outage::after("ip -n server link set eth0 mtu 1300")
-        .cause("mtu", &["eth0 in server is 1300"]).problem("1300");
+        .cause("mtu", &["eth0 in server is 1300"]);
 }
