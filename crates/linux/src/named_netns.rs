@@ -132,6 +132,6 @@ fn prepare_directory() -> io::Result<()> {
         mount(Some(directory()), directory(), None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;
     }
-    drop(directory);
+    drop(opened);
     Ok(())
 }
