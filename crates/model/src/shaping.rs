@@ -17,6 +17,8 @@ const TICKS_PER_SECOND: u64 = 15_625_000;
 const LONGEST_BUFFER: u32 = u32::MAX >> 6;
 /// The burst, in bytes, that container runtimes pass if the user has set none. The library go-cni uses 2^32 - 1 bits.
 const UNSET_BURST: u32 = u32::MAX / 8;
+/// The burst, in bytes, that CRI-O passes with every bandwidth annotation: (2^32 - 1) * 8 - 1 bits.
+const UNSET_BURST_OF_CRI_O: u32 = u32::MAX - 1;
 /// The largest packet before segmentation (GSO), 64 KiB. A smaller token bucket would never let such a packet pass.
 const LARGEST_PACKET: u64 = 65_536;
 /// The queue holds the burst plus the traffic of 1/40 second (25 ms of latency), as in the reference plugin.
@@ -41,8 +43,8 @@ impl RateLimit {
     /// Computes the parameters of the token bucket for the kernel. They are the same as in the reference plugin, with
     /// two exceptions.
     ///
-    /// If the user has set no burst, the burst is one second of traffic. The reference plugin takes half a gigabyte,
-    /// and queues as much, so a packet can wait for minutes.
+    /// If the user has set no burst, the burst is one second of traffic. The reference plugin takes the runtime's
+    /// placeholder of up to 4 GiB literally, so the limit has no effect for minutes.
     ///
     /// The kernel takes the burst as a duration in ticks. If this duration overflows 32 bits, the reference plugin's
     /// value wraps around and may be almost 0. If the wrapped value is too small for a 64 KiB packet, cnm uses the
@@ -50,10 +52,16 @@ impl RateLimit {
     #[must_use]
     pub fn bucket(self) -> TokenBucket {
         let one_second = u32::try_from(self.rate).unwrap_or(UNSET_BURST).min(UNSET_BURST);
-        let limit = if self.burst == UNSET_BURST { Self { burst: one_second, ..self } } else { self };
-        let bucket = limit.reference_bucket();
+        let is_unset = matches!(self.burst, UNSET_BURST | UNSET_BURST_OF_CRI_O);
+        let limit = if is_unset { Self { burst: one_second, ..self } } else { self };
+        limit.literal_bucket()
+    }
+
+    /// Returns the parameters for the burst as it is given, even if it is a runtime's placeholder.
+    fn literal_bucket(self) -> TokenBucket {
+        let bucket = self.reference_bucket();
         let bytes = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
-        if limit.overflows() && bytes < LARGEST_PACKET {
+        if self.overflows() && bytes < LARGEST_PACKET {
             return TokenBucket { buffer: u32::MAX, ..bucket };
         }
         bucket
@@ -97,7 +105,8 @@ impl RateLimit {
             return Err(format!("has the limit {}, not {} bytes", have.limit, want.limit));
         }
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
-        if !is_same(want.buffer) && !is_same(reference.buffer) {
+        // COMPAT(0.3.0): that release took the burst of CRI-O literally.
+        if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!("has the buffer {}, not {} ticks", have.buffer, want.buffer));
         }
         Ok(())
@@ -307,7 +316,8 @@ mod tests {
         let reference = TokenBucket { rate: 1_250_000, limit: 536_902_161, buffer: 2_415_919_079 };
         assert_eq!(go_cni.compare(&reference), Ok(()));
         let cri_o = RateLimit { rate: 1_250_000, burst: 4_294_967_294 };
-        assert_eq!(cri_o.bucket(), TokenBucket { rate: 1_250_000, limit: 31_248, buffer: 2_147_483_619 });
+        assert_eq!(cri_o.bucket(), go_cni.bucket());
+        assert_eq!(cri_o.compare(&TokenBucket { rate: 1_250_000, limit: 31_248, buffer: 2_147_483_619 }), Ok(()));
     }
 
     #[test]
