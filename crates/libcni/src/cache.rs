@@ -3,6 +3,7 @@
 //! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
@@ -17,6 +18,9 @@ use model::{Mac, Owner};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use system::file::{self, Access, Durability};
+
+use crate::configuration::saved_plugin_kinds;
+use crate::plugin_kind::PluginKind;
 
 /// The value of `kind` in the files.
 const KIND: &str = "cniCacheV1";
@@ -156,6 +160,11 @@ impl Attachment {
         self.network == "cni-loopback"
     }
 
+    /// Whether the runtime has called Multus for this attachment.
+    fn is_of_multus(&self) -> bool {
+        saved_plugin_kinds(&self.config).contains(&PluginKind::Multus)
+    }
+
     /// The IP addresses in the result.
     pub fn addresses(&self) -> Vec<&str> {
         let Some(result) = &self.result else { return Vec::new() };
@@ -194,8 +203,35 @@ pub struct Cache {
 pub struct CacheContent {
     /// The valid attachments, sorted by file name.
     pub attachments: Vec<Attachment>,
+    /// The runtime's attachments to Multus whose interfaces are already in `attachments`, under the network that
+    /// Multus has called.
+    pub delegated: Vec<Attachment>,
     /// Files that cannot be read, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
+}
+
+impl CacheContent {
+    /// Moves the attachments that Multus has delegated to `delegated`, so that each interface is listed once. Both the
+    /// runtime and Multus save a result for a pod's first interface.
+    fn separate_delegated(mut self) -> Self {
+        let interface = |attachment: &Attachment| format!("{}:{}", attachment.container_id, attachment.ifname);
+        let mut seen = BTreeSet::new();
+        let mut saved_twice = BTreeSet::new();
+        for attachment in &self.attachments {
+            if !seen.insert(interface(attachment)) {
+                saved_twice.insert(interface(attachment));
+            }
+        }
+
+        for attachment in std::mem::take(&mut self.attachments) {
+            if saved_twice.contains(&interface(&attachment)) && attachment.is_of_multus() {
+                self.delegated.push(attachment);
+            } else {
+                self.attachments.push(attachment);
+            }
+        }
+        self
+    }
 }
 
 impl Cache {
@@ -208,9 +244,11 @@ impl Cache {
         self.directory.join("results")
     }
 
-    /// Returns the directories in which libcni saves results: the default, Multus's and cri-dockerd's.
+    /// Returns the directories in which libcni saves results: Multus's, the default and cri-dockerd's.
+    ///
+    /// Multus's is first: if the runtime has a file of the same name, only Multus's file lists the network's plugins.
     fn all_results(&self) -> [PathBuf; 3] {
-        [self.results(), self.directory.join("multus/results"), self.directory.join("cache/results")]
+        [self.directory.join("multus/results"), self.results(), self.directory.join("cache/results")]
     }
 
     /// Reads all attachments. There are none if the directories do not exist.
@@ -218,7 +256,7 @@ impl Cache {
     /// # Errors
     /// Code 5 if a directory cannot be read.
     pub fn read(&self) -> Result<CacheContent, Error> {
-        self.read_files(|_| true)
+        self.read_files(|_| true).map(CacheContent::separate_delegated)
     }
 
     /// Reads the attachments to one network.
@@ -229,7 +267,7 @@ impl Cache {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
         content.attachments.retain(|attachment| attachment.network == network);
-        Ok(content)
+        Ok(content.separate_delegated())
     }
 
     /// Reads the attachments of one container.
@@ -239,7 +277,7 @@ impl Cache {
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
         content.attachments.retain(|attachment| attachment.container_id == id);
-        Ok(content)
+        Ok(content.separate_delegated())
     }
 
     /// Whether a network has a saved attachment. Stops reading files at the first match.
@@ -297,7 +335,7 @@ impl Cache {
     /// Code 5 if the file cannot be written.
     pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
         let paths = self.all_results().map(|directory| directory.join(file_name(attachment)));
-        paths.iter().filter(|path| path.exists()).try_for_each(|path| self.write_to(path, attachment))
+        paths.iter().find(|path| path.exists()).map_or(Ok(()), |path| self.write_to(path, attachment))
     }
 
     fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {

@@ -236,6 +236,29 @@ pub struct Directory {
     pub invalid_files: Vec<(PathBuf, String)>,
 }
 
+impl Directory {
+    /// Adds the network of the next file. A second file with the same network name is invalid, unless one of the two
+    /// files only leads to the network of the other.
+    fn add_network(&mut self, network: NetworkConfig) {
+        let Some(earlier) = self.networks.iter_mut().find(|earlier| earlier.name == network.name) else {
+            return self.networks.push(network);
+        };
+
+        // Istio can write a copy of the pod network's file, with its own plugin appended.
+        let is_extended_copy = earlier.plugins.len() > network.plugins.len()
+            && json!(earlier.main_plugin().conf) == json!(network.main_plugin().conf);
+        // With `--override-network-name`, the file of Multus has the name of the network to which it delegates.
+        match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
+            (true, false) => *earlier = network,
+            (false, true) => {}
+            _ if is_extended_copy => {}
+            _ => {
+                self.invalid_files.push((network.file, format!("an earlier file defines the network {}", network.name)))
+            }
+        }
+    }
+}
+
 /// Finds the network whose name is `argument`, or else the only network whose id starts with `argument`.
 pub fn find_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     networks.iter().find(|network| network.name == argument).or_else(|| {
@@ -287,10 +310,7 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
             .map_err(|error| error.to_string())
             .and_then(|bytes| parse(&bytes, &file).map_err(|error| error.to_string()));
         match network {
-            Ok(network) if content.networks.iter().any(|other| other.name == network.name) => {
-                content.invalid_files.push((file, format!("an earlier file defines the network {}", network.name)));
-            }
-            Ok(network) => content.networks.push(network),
+            Ok(network) => content.add_network(network),
             Err(reason) => content.invalid_files.push((file, reason)),
         }
     }
@@ -298,7 +318,8 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for text in BUILT_IN {
         let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
         if content.networks.iter().all(|other| other.name != network.name) {
-            content.networks.push(network);
+            // `disableGC` is meant for copies of the example file. No other runtime sees a built-in network.
+            content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }
     Ok(content)

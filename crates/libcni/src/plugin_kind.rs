@@ -27,6 +27,8 @@ pub enum PluginKind {
     Loopback,
     /// The plugin `macvlan`.
     Macvlan,
+    /// Multus, which connects a pod by calling the plugins of other networks, its delegates.
+    Multus,
     /// The plugin `none`.
     Null,
     /// The plugin `portmap`.
@@ -67,6 +69,7 @@ impl PluginKind {
             "ipvlan" => Self::Ipvlan,
             "loopback" => Self::Loopback,
             "macvlan" => Self::Macvlan,
+            "multus" | "multus-shim" => Self::Multus,
             "none" => Self::Null,
             "portmap" => Self::Portmap,
             "ptp" => Self::Ptp,

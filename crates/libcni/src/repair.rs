@@ -1,14 +1,14 @@
 //! Checks and repairs one attachment.
 //!
 //! Each plugin's CHECK compares the kernel's state with the saved result. If CHECK reports a difference, the plugin is
-//! called again with REPAIR, a command that cnm adds to CNI.
+//! called again with REPAIR, a command that cnm adds to CNI. Other projects' plugins never get that command.
 //!
 //! cnm's plugins are not called for a link that lacks cnm's mark, the name or alias by which cnm recognises its links.
 //! Even if cnm's plugins are installed, the container's runtime may use other plugins, whose DEL would not remove what
 //! cnm has restored.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
-use model::ACCEPT_PUBLISHED_PORTS;
+use model::{ACCEPT_PUBLISHED_PORTS, Netns};
 use serde_json::Value;
 use system::lock::lock_endpoint;
 
@@ -80,6 +80,13 @@ pub fn repair(
     if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
+    // A container that has renamed its interface manages the interface itself. Only the host's end of cnm's veth pair
+    // can still be compared with the saved result.
+    let is_renamed = endpoint.is_renamed(&attachment.ifname);
+    let is_host_only = is_renamed || mode == RepairMode::HostOnly;
+    if is_renamed && !matches!((endpoint.link_state, &endpoint.link), (LinkState::Marked, Some((Netns::Host, _)))) {
+        report.not_checked = Some("it has renamed its interface".into());
+    }
     if report.not_checked.is_some() {
         return Ok(report);
     }
@@ -108,6 +115,10 @@ pub fn repair(
             report.errors.push(Error::config("published ports are not restored until the error above is corrected"));
             continue;
         }
+        // `bandwidth` finds the veth pair by the interface's name in the container.
+        if is_renamed && plugin.kind() == PluginKind::Bandwidth {
+            continue;
+        }
 
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.name);
@@ -122,8 +133,8 @@ pub fn repair(
             // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
             // container's namespace.
             request[OWN_IPAM_ONLY] = true.into();
-            request[HOST_ONLY] = (mode == RepairMode::HostOnly).into();
-        } else if mode == RepairMode::HostOnly {
+            request[HOST_ONLY] = is_host_only.into();
+        } else if is_host_only {
             continue;
         }
 
@@ -139,7 +150,9 @@ pub fn repair(
             report.differences.extend(difference);
         } else if !is_proved {
             report.errors.extend(difference);
-        } else if difference.is_some() || (is_own && mode == RepairMode::Everything) {
+        } else if !is_own {
+            report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));
+        } else if difference.is_some() || mode == RepairMode::Everything {
             if lock.is_none() {
                 // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores. DEL
                 // may also have run before the lock was taken, so check again that the attachment is unchanged.
@@ -152,7 +165,7 @@ pub fn repair(
             match repair_plugin(&chain, plugin, &request, difference) {
                 Ok(difference) => report.differences.extend(difference),
                 Err(error) => {
-                    has_firewall_failed |= is_own && plugin.kind() == PluginKind::Firewall;
+                    has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
                     report.errors.push(error);
                 }
             }
@@ -223,6 +236,11 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
     Ok(None)
 }
 
+/// Adds to a CHECK error that the plugin has no REPAIR command.
+fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {
+    difference.with_details(format!("the plugin {} cannot repair", plugin.name))
+}
+
 /// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded.
 /// Returns `difference` if a second CHECK confirms the repair.
 fn repair_plugin(
@@ -235,8 +253,7 @@ fn repair_plugin(
         (Ok(_), None) => Ok(None),
         (Ok(_), Some(difference)) => chain.send(Command::Check.as_str(), plugin, request).map(|_| Some(difference)),
         (Err(error), difference) if error.msg.contains(&format!("unknown CNI_COMMAND: {REPAIR}")) => {
-            let details = format!("the plugin {} cannot repair", plugin.name);
-            difference.map_or(Ok(None), |difference| Err(difference.with_details(details)))
+            difference.map_or(Ok(None), |difference| Err(cannot_repair(plugin, difference)))
         }
         (Err(error), _) => Err(error),
     }

@@ -15,6 +15,7 @@ mod networks;
 mod options;
 mod other_firewalls;
 mod ownership;
+mod pods;
 mod prune;
 mod repair;
 mod scripts;

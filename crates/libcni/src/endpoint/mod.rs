@@ -248,6 +248,23 @@ impl Locator {
 }
 
 impl Endpoint {
+    /// Whether the container has given its interface another name than `ifname`. KubeVirt does that before it passes
+    /// the interface's addresses on to a virtual machine.
+    pub fn is_renamed(&self, ifname: &str) -> bool {
+        match &self.link {
+            Some((Netns::Sandbox, link)) => link.name != ifname,
+            Some((Netns::Host, veth)) => self.find_peer(veth).is_some_and(|peer| peer.name != ifname),
+            None => false,
+        }
+    }
+
+    /// Finds the container's end of the host's `veth`.
+    fn find_peer(&self, veth: &Link) -> Option<Link> {
+        let mut kernel = Linux::open(Some(Sandbox::open(&self.netns).ok()?)).ok()?;
+        let link = kernel.link(Netns::Sandbox, &LinkName::Index(veth.parent)).ok()?;
+        link.filter(|link| link.parent == veth.index)
+    }
+
     /// Records that the container's namespace is deleted. Clears the path if it leads to another namespace by now.
     fn forget_netns(&mut self) {
         self.netns_state = NetnsState::Deleted;

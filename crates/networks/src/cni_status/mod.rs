@@ -56,8 +56,8 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
 
 /// Builds a plugin's request for GC or STATUS.
 ///
-/// These commands exist only since CNI 1.1.0, so a lower `cniVersion` is raised to 1.1.0 in the request. Returns `None`
-/// if the plugin or its IPAM plugin does not support that version.
+/// These commands exist only since CNI 1.1.0, so a lower `cniVersion` is raised to 1.1.0 for cnm's plugins. Returns
+/// `None` if the network has a lower version, and the plugin is another project's or its IPAM plugin lacks 1.1.0.
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.
@@ -67,7 +67,8 @@ pub(crate) fn request_of_1_1_0(
     plugin: &Plugin,
 ) -> Result<Option<Value>, Error> {
     let mut request = plugin.request(network);
-    if runtime.is_own_plugin(&plugin.name) {
+    let is_own = runtime.is_own_plugin(&plugin.name);
+    if is_own {
         // This key makes cnm's plugin skip a third-party IPAM plugin.
         request[OWN_IPAM_ONLY] = true.into();
     }
@@ -79,6 +80,9 @@ pub(crate) fn request_of_1_1_0(
             if !supported_versions(runtime, network, &plugin, version)?.contains(&Version::V1_1_0) {
                 return Ok(None);
             }
+        }
+        if !is_own {
+            return Ok(None);
         }
         request["cniVersion"] = Version::V1_1_0.as_str().into();
     }

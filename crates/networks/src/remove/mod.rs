@@ -126,11 +126,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
 
     let options = PruneOptions { all: if_in_use == IfInUse::Force, ..PruneOptions::default() };
-    // Ignore `disableGC`. It protects connected containers, but either the network has none, or `--force` asks to
-    // disconnect them.
-    let pruned =
-        Pruner::new(runtime, &options, name)?.prune_network(&NetworkConfig { disable_gc: false, ..network.clone() });
-    let pruned = match pruned {
+    let pruned = match Pruner::new(runtime, &options, name)?.prune_network(network) {
         // An invalid configuration does not prevent the removal, because no container can be connected with it. With
         // `--force`, no error of the plugins prevents the removal.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {

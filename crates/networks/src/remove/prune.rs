@@ -15,6 +15,7 @@ use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::plugin_chain::{detach, join_errors};
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::{ContainerVariables, Runtime, lock_network};
 use libcni::sandbox::lock;
 use linux::Linux;
@@ -182,12 +183,23 @@ pub fn prune_all(
     }
     let mut networks_with_state: BTreeSet<String> =
         lifecycle::networks_with_links(&mut Linux::open(None)?)?.into_iter().collect();
-    networks_with_state.extend(runtime.attachments()?.into_iter().map(|attachment| attachment.network));
+    let saved = runtime.cache.read()?;
+    runtime.warn_of_invalid_files(&saved.invalid_files);
+    networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
+    // Prune Multus's network last. Its DEL also removes the pod from other networks, whose reports would then differ
+    // from those of a dry run.
+    let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
+    for name in &multus_networks {
+        networks_with_state.remove(name);
+    }
 
     let mut results = Vec::new();
     for network in progress::count("network", store::networks(runtime)?) {
         let has_state = networks_with_state.remove(&network.name);
-        if (has_state || !network.is_built_in()) && !skipped.contains(&network) {
+        if (has_state || !network.is_built_in())
+            && !skipped.contains(&network)
+            && !multus_networks.contains(&network.name)
+        {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
         }
     }
@@ -197,6 +209,7 @@ pub fn prune_all(
             results.push(result);
         }
     }
+    results.extend(multus_networks.iter().map(|name| prune(runtime, name, options)));
     Ok(results)
 }
 
@@ -241,7 +254,13 @@ impl<'a> Pruner<'a> {
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_invalid(&mut report);
-        report.kept.extend(self.unsaved_attachments());
+        for attachment in self.unsaved_attachments() {
+            // Without a saved result, only the GC of cnm's driver can disconnect a container.
+            let is_removed = self.options.all
+                && !self.is_valid(&attachment)
+                && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
+            if is_removed { report.removed.push(attachment) } else { report.kept.push(attachment) }
+        }
         if self.options.dry_run {
             return report.or_errors(&errors);
         }
@@ -283,10 +302,15 @@ impl<'a> Pruner<'a> {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
-            // GC exists since CNI 1.1.0. There is no request if the plugin is missing, or does not support that
-            // version.
+            // Multus ignores the list of valid attachments, and calls the GC of the pod network with its own list. That
+            // list lacks the pods that were started before Multus was installed.
+            if plugin.kind() == PluginKind::Multus {
+                notes.push(format!("{plugin_name} has not cleaned up: its GC can disconnect running pods"));
+                continue;
+            }
             let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
-                notes.push(format!("{plugin_name} has not cleaned up: that needs plugins for CNI 1.1.0"));
+                let reason = "that needs plugins for CNI 1.1.0, and a configuration that offers this version";
+                notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
                 continue;
             };
             // The CNI specification defines `cni.dev/valid-attachments`. Go's libcni also sends the list as
@@ -358,17 +382,14 @@ impl<'a> Pruner<'a> {
             || self.connected.iter().any(|endpoint| has_endpoint(attachment, endpoint))
     }
 
-    /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result. With `--all`, returns
-    /// none, so that GC removes them.
+    /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result.
     fn unsaved_attachments(&self) -> impl Iterator<Item = Attachment> {
         let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| has_endpoint(attachment, endpoint));
-        self.connected.iter().filter(move |endpoint| !self.options.all && !is_saved(endpoint)).map(|endpoint| {
-            Attachment {
-                network: endpoint.network.clone(),
-                container_id: endpoint.container.clone(),
-                ifname: endpoint.ifname.clone(),
-                ..Attachment::default()
-            }
+        self.connected.iter().filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| Attachment {
+            network: endpoint.network.clone(),
+            container_id: endpoint.container.clone(),
+            ifname: endpoint.ifname.clone(),
+            ..Attachment::default()
         })
     }
 

@@ -20,6 +20,7 @@ use libcni::cache::{Attachment, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
+use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
 use model::OVERLAY_AGENT_SOCKET;
 use problem::{Problem, Severity};
@@ -180,12 +181,20 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         return Ok(false);
     }
 
+    // Multus only passes STATUS on to the pod network, which is examined itself. From cnm's pod, the call would fail,
+    // because the socket of Multus's daemon is not mounted there.
+    if let Some(multus) = network.plugin(PluginKind::Multus) {
+        runtime.find(multus)?;
+        findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: cnm does not ask Multus"));
+        return Ok(false);
+    }
+
     ignored_keys::examine_plugins(findings, runtime, network);
     let has_status = cni_status::check_network(runtime, network)?;
     if has_status {
         findings.note(STATUS_SUBJECT, Ok(()));
     } else if is_root() {
-        let reason = "a plugin does not support the STATUS command of CNI 1.1.0";
+        let reason = "a plugin or the configuration lacks CNI 1.1.0, which STATUS needs";
         findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
     }
     Ok(has_status)

@@ -170,10 +170,10 @@ fn other_plugins_are_called_only_with_the_commands_that_they_know() {
     host.cnm("connect net web");
     assert_eq!(host.cnm("repair"), "1 connection is intact\n");
     host.set_fake_error("second", "CHECK", "a rule is missing");
-    host.set_fake_error("second", "REPAIR", "unknown CNI_COMMAND: REPAIR");
     let error = host.cnm_error("repair net");
     let reason = "second (CHECK): a rule is missing; the plugin second cannot repair\n";
     assert!(error.contains(reason), "{error}");
+    assert!(!host.plugin_calls().concat().contains("REPAIR"));
     assert!(host.cnm_error("repair nat").contains("there is no network nat"));
 }
 
@@ -284,7 +284,7 @@ fn the_failure_of_one_plugin_does_not_stop_the_later_ones() {
     let _server = one.echo_on(80);
 
     host.run("nft flush ruleset");
-    assert!(host.cnm_error("repair").contains("second (REPAIR)"));
+    assert!(host.cnm_error("repair").contains("the plugin second cannot repair"));
     eventually("the port is published", || outside.query_tcp((PUBLISHED, 8080)).ok_or("no answer".into()));
 
     // Without its interface, the container's port must stay free.
