@@ -82,12 +82,22 @@ fn connect_and_disconnect(file: &Path) {
     let rules = host.run("nft list ruleset");
     assert!(!rules.contains("net: "), "{name}: {rules}");
     host.cnm(&format!("prune {name}"));
-    let mut left = links(&host);
-    if !conf["cniVersions"].to_string().contains("1.1.0") {
-        // Plugins have GC since CNI 1.1.0. Before, the bridge is kept.
-        left.retain(|link| conf["plugins"][0]["bridge"] != link.as_str());
+    assert_eq!(links(&host), before, "{name}");
+}
+
+/// CRI-O calls GC for every file, and Multus passes a result of the highest offered version on to containerd 1.6.
+#[test]
+fn the_examples_are_safe_beside_cri_o_and_multus() {
+    for file in examples() {
+        let conf = parse(&file);
+        let name = file.file_name().unwrap().to_str().unwrap();
+        if conf["plugins"][0].get("ipam").is_some() {
+            assert_eq!(conf["disableGC"], true, "{name}");
+        }
+        if name.contains("kubelet") {
+            assert_eq!((&conf["cniVersion"], conf.get("cniVersions")), (&json!("1.0.0"), None), "{name}");
+        }
     }
-    assert_eq!(left, before, "{name}");
 }
 
 fn links(host: &TestHost) -> Vec<String> {
