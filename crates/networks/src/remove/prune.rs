@@ -187,7 +187,7 @@ pub fn prune_all(
     runtime.warn_of_invalid_files(&saved.invalid_files);
     networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
     // Prune Multus's network last. Its DEL also removes the pod from other networks, whose reports would then differ
-    // from those of a dry run.
+    // from a dry run's reports.
     let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
