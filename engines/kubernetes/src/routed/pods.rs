@@ -60,6 +60,8 @@ impl Pods {
                 // The pod is still in use, but its network namespace is not visible from cnm's container. So
                 // `cnm repair --watch` cannot restore the pod's host ports if another program deletes their rules.
                 hidden.push(format!("{pod} in {}", attachment.netns));
+            } else if endpoint.is_renamed(&attachment.ifname) {
+                // The pod manages its interface itself, as KubeVirt does.
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(format!("cannot change the MTU of {pod}: {error:#}"), ""));
             } else {
