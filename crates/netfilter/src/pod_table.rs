@@ -185,6 +185,9 @@ impl PodRules {
         // Run before other programs' NAT chains, which could masquerade the packets that this chain must drop.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
+        // Only the first source NAT of a connection counts, so run after the administrator's chains (priority 100).
+        let late_nat = Hook::nat(HookPoint::Postrouting, 200);
+        chains.push(chain("masquerading", Some(late_nat), self.masquerading()));
 
         if let Some(vxlan) = &self.vxlan {
             // If no node is reached through the tunnel, filter VXLAN packets in the input hook instead of prerouting.
@@ -201,12 +204,8 @@ impl PodRules {
         chains
     }
 
-    /// Returns the rules of the chain `postrouting`. They masquerade the pods' packets, except to other pods and to the
-    /// `unmasqueraded` subnets.
+    /// Returns the rules of the chain `postrouting`. They decide before other programs' source NAT.
     fn nat(&self) -> Vec<Rule> {
-        let unchanged = |rule: Rule, reason: &str| rule.verdict(Verdict::Return).comment(reason);
-        let to_pods = |rule: Rule, reason: &str| rule.verdict(Verdict::Goto(TO_PODS.into())).comment(reason);
-
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
             let forwarded = vxlan.to_node(vxlan.to_port()).saddr_not_local().verdict(Verdict::Drop);
@@ -216,6 +215,16 @@ impl PodRules {
         let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
         let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
         rules.push(unchanged(marked, "kube-proxy masquerades it, and removes its mark"));
+        rules.extend(self.match_pod_destinations(&Verdict::Goto(TO_PODS.into())));
+        rules
+    }
+
+    /// Returns rules that leave the chain for packets to this node's pods, and apply `verdict` to packets for the pods
+    /// of other nodes.
+    fn match_pod_destinations(&self, verdict: &Verdict) -> Vec<Rule> {
+        let to_pods = |rule: Rule, reason: &str| rule.verdict(verdict.clone()).comment(reason);
+
+        let mut rules = Vec::new();
         rules.extend(
             self.pod_cidrs.iter().map(|pod_cidr| unchanged(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
         );
@@ -226,6 +235,12 @@ impl PodRules {
             let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct(*mask))];
             to_pods(Rule::default().family(family).then(lookup), "by a direct route")
         }));
+        rules
+    }
+
+    /// Returns the rules that masquerade the pods' packets, except to other pods and to the `unmasqueraded` subnets.
+    fn masquerading(&self) -> Vec<Rule> {
+        let mut rules = self.match_pod_destinations(&Verdict::Return);
         let exempt = |subnet: &IpNet| unchanged(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
         // Without random source ports, simultaneous connections of two pods can get the same port, and lose a packet.
@@ -235,6 +250,11 @@ impl PodRules {
         );
         rules
     }
+}
+
+/// Completes `rule` so that the packets that it matches skip the rest of the chain.
+fn unchanged(rule: Rule, reason: &str) -> Rule {
+    rule.verdict(Verdict::Return).comment(reason)
 }
 
 impl VxlanEndpoint {

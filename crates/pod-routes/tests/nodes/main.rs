@@ -39,6 +39,22 @@ fn other_machines_see_the_node_unless_their_subnet_is_exempt() {
 }
 
 #[test]
+fn an_administrators_snat_rule_decides_before_masquerading() {
+    for rule in [
+        "iptables -t nat -A POSTROUTING -s 10.244.1.2 -d 10.1.2.1 -j SNAT --to-source 10.1.2.77",
+        "nft add table ip host ; add chain ip host egress { type nat hook postrouting priority 110 ; } ; \
+         add rule ip host egress ip saddr 10.244.1.2 ip daddr 10.1.2.1 snat to 10.1.2.77",
+    ] {
+        let cluster = Cluster::new(&[Vxlan]);
+        let Machine { host, pod, .. } = &cluster.machines[0];
+        host.run("ip address add 10.1.2.77/24 dev eth0");
+        host.run(rule);
+        assert_eq!(pod.source_address_at("10.1.2.1", &cluster.lan.router.echo()).to_string(), "10.1.2.77");
+        assert_eq!(pod.source_address_at("10.1.2.20", &cluster.lan.station.echo()).to_string(), "10.1.2.101");
+    }
+}
+
+#[test]
 fn a_machine_with_a_route_by_one_node_reaches_the_pods_of_others() {
     let cluster = Cluster::new(&[Direct, Direct, Vxlan]);
     cluster.lan.station.run("ip route add 10.244.0.0/16 via 10.1.2.101");
