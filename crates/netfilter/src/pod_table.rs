@@ -195,7 +195,9 @@ impl PodRules {
             let (name, point) =
                 if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
-            let jump = packets.verdict(Verdict::Goto(SENDERS.into())).comment(&format!("vni {}", vxlan.vni));
+            let jump = packets
+                .verdict(Verdict::Goto(SENDERS.into()))
+                .comment(&format!("vni {}, port {}", vxlan.vni, vxlan.port));
             chains.extend([
                 chain(SENDERS, None, vxlan.senders()),
                 chain(name, Some(Hook { point, ..Hook::RAW }), vec![jump]),

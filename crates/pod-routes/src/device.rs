@@ -18,7 +18,7 @@ use model::{
 };
 use wireguard::{KEY_SIZE, PublicKey, WireGuard};
 
-use crate::node::Mode;
+use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 
 /// The pseudo network name with which cnm labels the tunnel device and the accept rules, to find them again.
 ///
@@ -39,10 +39,17 @@ const VXLAN_HEADER: u32 = 8;
 const ETHERNET_HEADER: u32 = 14;
 const WIREGUARD_HEADER_AND_TAG: u32 = 32;
 
-impl Mode {
-    /// The UDP port of the tunnel.
+impl Advertisement {
+    /// Returns the UDP port of the node's tunnel.
     #[must_use]
-    pub const fn port(self) -> u16 {
+    pub fn tunnel_port(&self) -> u16 {
+        self.port.unwrap_or(self.mode.default_port())
+    }
+}
+
+impl Mode {
+    /// The UDP port of the tunnel, unless the operator sets another.
+    pub(crate) const fn default_port(self) -> u16 {
         if matches!(self, Self::Wireguard) { WIREGUARD_PORT } else { VXLAN_PORT }
     }
 
@@ -64,30 +71,41 @@ impl Mode {
 /// The link by which this node reaches the other nodes.
 pub(crate) struct Uplink {
     pub(crate) link: Link,
+    /// The source address of this node's tunnel packets.
+    pub(crate) source: IpAddr,
     /// The node's addresses that are on this link, with their prefix lengths.
     pub(crate) addresses: Vec<IpNet>,
 }
 
 impl Uplink {
-    /// Finds the link with the first of the node's addresses.
-    pub(crate) fn find(kernel: &mut Linux, addresses: &[IpAddr]) -> anyhow::Result<Self> {
-        let mut assigned = kernel.all_addresses(Netns::Host)?;
-        assigned.retain(|(_, net)| addresses.contains(&net.addr()));
-        let link = match assigned.iter().find(|(_, net)| net.addr() == addresses[0]) {
+    /// Finds the link with the tunnel's source address. `assigned` has the host's addresses with their link indexes.
+    pub(crate) fn find(kernel: &mut Linux, node: &Node, assigned: &[(u32, IpNet)]) -> anyhow::Result<Self> {
+        let mut assigned = assigned.to_vec();
+        assigned.retain(|(_, net)| node.all_addresses().any(|address| address == net.addr()));
+        let source = match node.annotated_address() {
+            None => node.addresses[0],
+            Some(annotated) if assigned.iter().any(|(_, net)| net.addr() == annotated) => annotated,
+            // The annotated address belongs to a NAT gateway.
+            Some(annotated) => {
+                let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
+                *source.with_context(|| {
+                    format!("{TUNNEL_ADDRESS_ANNOTATION}: this node has no address of the IP version of {annotated}")
+                })?
+            }
+        };
+
+        let link = match assigned.iter().find(|(_, net)| net.addr() == source) {
             Some((index, _)) => kernel.link(Netns::Host, &LinkName::Index(*index))?,
             None => None,
         };
         let Some(link) = link else {
-            bail!(
-                "no interface has {}, the address of this node in the API; correct kubelet's --node-ip",
-                addresses[0]
-            );
+            bail!("no interface has {source}, the address of this node in the API; correct kubelet's --node-ip");
         };
 
         // A node with several uplinks may have its address on lo. Its packets then leave by the default route.
         let link = if link.name == "lo" { kernel.default_link(Netns::Host)?.unwrap_or(link) } else { link };
         let addresses = assigned.into_iter().filter(|(index, _)| *index == link.index).map(|(_, net)| net).collect();
-        Ok(Self { link, addresses })
+        Ok(Self { link, source, addresses })
     }
 }
 
@@ -110,9 +128,9 @@ pub(crate) fn apply(kernel: &mut Linux, changes: &[Change]) -> anyhow::Result<us
 }
 
 /// Finds or creates the tunnel device that `mode` needs, and deletes another mode's device. A new device is down.
-/// `address` is this node's underlay address. Only a VXLAN device uses `address` and `mac`.
-pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, mac: Mac) -> anyhow::Result<Link> {
-    let vxlan = Vxlan { vni: VNI, port: mode.port(), local: address, group: None, underlay: 0, learning: false };
+/// `address` is this node's underlay address. Only a VXLAN device uses `address`, `port` and `mac`.
+pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16, mac: Mac) -> anyhow::Result<Link> {
+    let vxlan = Vxlan { vni: VNI, port, local: address, group: None, underlay: 0, learning: false };
     let (kind, mac, unused_device) = match mode {
         Mode::Wireguard => (LinkKind::Other("wireguard".into()), None, VXLAN),
         _ => (LinkKind::Vxlan(vxlan), Some(mac), WIREGUARD),
@@ -131,21 +149,23 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, mac: Mac) 
     find(kernel, name)?.with_context(|| format!("another program has deleted {name}"))
 }
 
-/// Returns the public key of the WireGuard device. A new device first gets its port and a random private key.
+/// Returns the public key of the WireGuard device. Sets its UDP port first, and gives a new device a random
+/// private key.
 ///
 /// The private key is stored only in the kernel.
-pub(crate) fn public_key() -> anyhow::Result<PublicKey> {
+pub(crate) fn public_key(port: u16) -> anyhow::Result<PublicKey> {
     let mut socket = WireGuard::open()?;
     let settings = socket.read(WIREGUARD)?;
-    if let Some(key) = settings.public_key
-        && settings.port == WIREGUARD_PORT
-    {
+    if let Some(key) = settings.public_key {
+        if settings.port != port {
+            socket.configure(WIREGUARD, None, port)?;
+        }
         return Ok(key);
     }
 
     let mut key = [0; KEY_SIZE];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut key)).context("read /dev/urandom")?;
-    socket.configure(WIREGUARD, Some(key), WIREGUARD_PORT)?;
+    socket.configure(WIREGUARD, Some(key), port)?;
     socket.read(WIREGUARD)?.public_key.context("the kernel has not stored the WireGuard key")
 }
 

@@ -114,7 +114,7 @@ impl Entries {
     pub(crate) fn for_peers<'a>(links: Links, peers: impl IntoIterator<Item = &'a Peer>) -> Self {
         let mut entries = Self::default();
         for peer in peers {
-            entries.elements.nodes.extend(peer.address);
+            entries.elements.nodes.extend(peer.node_addresses());
             for (subnet, path) in &peer.routes {
                 entries.add_path(links, peer, *subnet, *path);
             }
@@ -135,7 +135,7 @@ impl Entries {
                 NextHop::Gateway { address, link: links.uplink }
             }
             (Path::Tunnel, Some(key)) if links.mode == Mode::Wireguard => {
-                let endpoint = Some(SocketAddr::new(node_address, links.mode.port()));
+                let endpoint = Some(SocketAddr::new(node_address, peer.port));
                 let new_peer = WireguardPeer { endpoint, allowed_ips: BTreeSet::new() };
                 self.wireguard_peers.entry(key).or_insert(new_peer).allowed_ips.insert(subnet);
                 // If the WireGuard device is deleted, its routes disappear. This fallback route then keeps the packets

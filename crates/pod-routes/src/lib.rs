@@ -36,6 +36,6 @@ pub mod status;
 
 pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
-pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings};
+pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
 pub use router::{Router, Settings, Update, Wiring, has_tunnel, remove};

@@ -8,6 +8,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wireguard::PublicKey;
 
+/// The annotation with which an operator sets the address at which the other nodes reach a node's tunnel.
+pub const TUNNEL_ADDRESS_ANNOTATION: &str = "cnm.dev/tunnel-address";
+
 /// How the packets of pods get to other nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -42,6 +45,9 @@ pub struct Advertisement {
     /// In the mode `wireguard`: the public key of the node's device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_key: Option<PublicKey>,
+    /// The UDP port of the node's tunnel. `None`: the default port of the mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
     /// In the mode `overlay`: the settings that a new node needs to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlaySettings>,
@@ -63,6 +69,8 @@ pub struct OverlaySettings {
 pub struct Node {
     /// The node's addresses of the type `InternalIP`, or else `ExternalIP`.
     pub addresses: Vec<IpAddr>,
+    /// The value of the annotation [`TUNNEL_ADDRESS_ANNOTATION`], which may be invalid.
+    pub tunnel_address: Option<String>,
     /// The subnets of the node's pods: `spec.podCIDRs`.
     pub pod_cidrs: Vec<IpNet>,
     /// The node's annotation. `None` if cnm has never run on the node.
@@ -71,6 +79,20 @@ pub struct Node {
     pub is_ready: bool,
     /// Whether the node's condition `NetworkUnavailable` is true.
     pub is_network_unavailable: bool,
+}
+
+impl Node {
+    /// Returns the address in the annotation [`TUNNEL_ADDRESS_ANNOTATION`], if another node could send to it.
+    pub(crate) fn annotated_address(&self) -> Option<IpAddr> {
+        let address: IpAddr = self.tunnel_address.as_ref()?.trim().parse().ok()?;
+        let is_unusable = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+        (!is_unusable).then_some(address)
+    }
+
+    /// Returns the node's annotated address, followed by the addresses that kubelet reports.
+    pub(crate) fn all_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.annotated_address().into_iter().chain(self.addresses.iter().copied())
+    }
 }
 
 /// All nodes, by name.

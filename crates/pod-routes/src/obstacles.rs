@@ -9,6 +9,7 @@ use problem::{Problem, Severity};
 use system::message::and_more;
 
 use crate::entries::{NO_LINK, overrides_pod_route};
+use crate::node::{Node, TUNNEL_ADDRESS_ANNOTATION};
 use crate::peer::Peer;
 
 /// Reports the unreachable nodes as one problem per severity. Each problem describes the first such node, and counts
@@ -23,6 +24,16 @@ pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> 
         }
     }
     problems
+}
+
+/// Reports an annotated tunnel address that all nodes ignore, because it is not valid.
+pub(crate) fn invalid_tunnel_address(local: &Node) -> Option<Problem> {
+    let value = local.tunnel_address.as_ref()?;
+    if local.annotated_address().is_some() {
+        return None;
+    }
+    let msg = format!("this node's annotation {TUNNEL_ADDRESS_ANNOTATION} has the invalid value {value:?}");
+    Some(Problem::error(msg, "set it to one IP address at which the other nodes reach this node"))
 }
 
 /// Reports the routes of other programs that win against cnm's route to a peer's `podCIDR`.

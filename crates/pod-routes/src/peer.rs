@@ -11,7 +11,7 @@ use model::{Family, Mac, OwnerTag};
 use problem::Problem;
 use wireguard::PublicKey;
 
-use crate::node::{Advertisement, Mode, Node};
+use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 
 /// The path of the packets to another node's `podCIDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +31,10 @@ pub struct Peer {
     pub address: Option<IpAddr>,
     /// The peer's `podCIDRs` and their paths, for the address families in which this node has pods.
     pub routes: Vec<(IpNet, Path)>,
+    /// The address that kubelet reports for the peer. It differs from `address` if an annotation overrides it.
+    reported_address: Option<IpAddr>,
+    /// The UDP port of the peer's end of the tunnel.
+    pub(crate) port: u16,
     /// The MAC address of the peer's VXLAN device.
     pub(crate) mac: Mac,
     /// The peer's WireGuard key. `None` in other modes.
@@ -59,10 +63,12 @@ impl Peer {
         if remote.pod_cidrs.is_empty() {
             return None;
         }
-        let tunnel_family = Family::of(*local.addresses.first()?);
-        let address = remote.addresses.iter().copied().find(|address| Family::of(*address) == tunnel_family);
+        let tunnel_family = Family::of(local.all_addresses().next()?);
+        let address = remote.all_addresses().find(|address| Family::of(*address) == tunnel_family);
+        let reported_address = remote.addresses.iter().copied().find(|address| Family::of(*address) == tunnel_family);
         let obstacle = find_address_conflict(local, name, remote, address)
-            .or_else(|| find_mode_conflict(local_advertisement.mode, name, remote_advertisement));
+            .or_else(|| find_mode_conflict(local_advertisement.mode, name, remote_advertisement))
+            .or_else(|| find_port_conflict(local_advertisement, name, remote_advertisement));
 
         let mut routes = Vec::new();
         for subnet in &remote.pod_cidrs {
@@ -80,12 +86,26 @@ impl Peer {
         }
 
         let address = if obstacle.is_none() { address } else { None };
-        Some(Self { address, routes, mac: mac_of(name), public_key: remote_advertisement.public_key, obstacle })
+        Some(Self {
+            address,
+            routes,
+            reported_address,
+            port: remote_advertisement.tunnel_port(),
+            mac: mac_of(name),
+            public_key: remote_advertisement.public_key,
+            obstacle,
+        })
+    }
+
+    /// Returns the addresses of a reachable peer for the firewall's set of nodes. The set also needs an overridden
+    /// address, because pods could otherwise send into the peer's tunnel at that address.
+    pub(crate) fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.address.into_iter().chain(self.address.and(self.reported_address))
     }
 
     /// Whether two peers have the same address, key or `podCIDR`, and so share an entry in the kernel.
     pub(crate) fn shares_entry_with(&self, other: &Self) -> bool {
-        let shares_address = self.address.is_some() && self.address == other.address;
+        let shares_address = self.node_addresses().any(|address| other.node_addresses().any(|other| other == address));
         let shares_key = self.public_key.is_some() && self.public_key == other.public_key;
         shares_address || shares_key || self.routes.iter().any(|(subnet, _)| other.has_pod_cidr(*subnet))
     }
@@ -107,6 +127,14 @@ fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family
 /// Checks the addresses of two nodes. `tunnel_address` is the remote node's address in the tunnel's family.
 fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address: Option<IpAddr>) -> Option<Problem> {
     if let Some(address) = tunnel_address
+        && local.annotated_address() == Some(address)
+    {
+        return Some(Problem::critical(
+            format!("node {name} has the tunnel address {address} of this node"),
+            format!("give each node its own address in the annotation {TUNNEL_ADDRESS_ANNOTATION}"),
+        ));
+    }
+    if let Some(address) = tunnel_address
         && local.addresses.contains(&address)
     {
         return Some(Problem::critical(
@@ -122,7 +150,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
     }
     if tunnel_address.is_none() {
         return Some(Problem::error(
-            format!("node {name} has no address of the same IP version as {}", local.addresses.first()?),
+            format!("node {name} has no address of the same IP version as {}", local.all_addresses().next()?),
             "the first address of kubelet's --node-ip must be IPv4 on all nodes, or IPv6 on all nodes",
         ));
     }
@@ -147,6 +175,18 @@ fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> O
     ))
 }
 
+/// Checks the UDP ports of two nodes. A VXLAN device sends to the port on which it listens, so the ports must be equal.
+fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement) -> Option<Problem> {
+    if local.mode == Mode::Wireguard || local.tunnel_port() == remote.tunnel_port() {
+        return None;
+    }
+    // A critical problem would halt the rolling update that changes the port.
+    Some(Problem::error(
+        format!("node {name} has the VXLAN port {}, and this node {}", remote.tunnel_port(), local.tunnel_port()),
+        "its pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,7 +195,7 @@ mod tests {
         let address: IpNet = address.parse().unwrap();
         let addresses = Vec::from_iter((mode == Mode::Direct).then_some(address));
         let public_key = (mode == Mode::Wireguard).then_some(PublicKey([1; 32]));
-        let advertisement = Some(Advertisement { mode, addresses, public_key, overlay: None });
+        let advertisement = Some(Advertisement { mode, addresses, public_key, ..Advertisement::default() });
         Node {
             addresses: vec![address.addr()],
             pod_cidrs: vec![pod_cidr.parse().unwrap()],

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::{Family, Link};
+use model::{Family, Kernel, Link, Netns};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use problem::{Problem, Severity};
 use system::log;
@@ -31,6 +31,18 @@ pub struct Settings {
     pub mtu: Option<u32>,
     /// The destinations to which pods' packets are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
+    /// The UDP port of VXLAN. `None`: 4789.
+    pub vxlan_port: Option<u16>,
+    /// The UDP port of WireGuard. `None`: 4796.
+    pub wireguard_port: Option<u16>,
+}
+
+impl Settings {
+    /// Returns the UDP port of the mode's tunnel.
+    fn port(&self) -> u16 {
+        let port = if self.mode == Mode::Wireguard { self.wireguard_port } else { self.vxlan_port };
+        port.unwrap_or(self.mode.default_port())
+    }
 }
 
 /// Maintains this node's tunnel device, routes and firewall rules, in the network namespace of the calling thread.
@@ -196,18 +208,19 @@ impl Router {
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
         let local = this_node(&self.nodes, &self.settings.node)?.clone();
-        let address = local.addresses[0];
         let mac = mac_of(&self.settings.node);
         let kernel = &mut Linux::open(None)?;
 
-        let uplink = Uplink::find(kernel, &local.addresses)?;
+        let assigned = kernel.all_addresses(Netns::Host)?;
+        let uplink = Uplink::find(kernel, &local, &assigned)?;
+        let address = uplink.source;
         let largest_mtu = uplink.link.mtu.saturating_sub(self.settings.mode.overhead(address));
         let mtu = self.settings.mtu.unwrap_or(largest_mtu);
         if local.pod_cidrs.iter().any(|subnet| subnet.addr().is_ipv6()) {
             ensure!(mtu >= IPV6_MIN_MTU, "the pods would have the MTU {mtu}, but IPv6 needs {IPV6_MIN_MTU}; set MTU");
         }
 
-        let tunnel = device::create(kernel, self.settings.mode, address, mac)?;
+        let tunnel = device::create(kernel, self.settings.mode, address, self.settings.port(), mac)?;
         let wiring = self.plan_wiring(&local, &uplink, &tunnel, mtu)?;
         let mut entries = Entries::for_peers(wiring.links, wiring.peers.values());
         for subnet in &local.pod_cidrs {
@@ -224,6 +237,7 @@ impl Router {
         }
 
         let mut problems = self.report_peers(&wiring, Family::of(address));
+        problems.extend(obstacles::invalid_tunnel_address(&local));
         if mtu > largest_mtu && wiring.summary.has_tunnel {
             let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
             problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu}")));
@@ -245,9 +259,15 @@ impl Router {
     fn plan_wiring(&self, local: &Node, uplink: &Uplink, tunnel: &Link, mtu: u32) -> anyhow::Result<Wiring> {
         let mode = self.settings.mode;
         let mut advertisement = Advertisement { mode, ..Advertisement::default() };
+        if self.settings.port() != mode.default_port() {
+            advertisement.port = Some(self.settings.port());
+        }
+        let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
+            // Nodes behind different NAT gateways may have the same private subnet without sharing a link.
+            Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
-            Mode::Wireguard => advertisement.public_key = Some(device::public_key()?),
+            Mode::Wireguard => advertisement.public_key = Some(device::public_key(self.settings.port())?),
             Mode::Vxlan | Mode::Overlay => {}
         }
 
@@ -268,9 +288,9 @@ impl Router {
     fn plan_rules(&self, local: &Node, uplink: &Uplink, wiring: &Wiring) -> PodRules {
         let mode = self.settings.mode;
         let vxlan = VxlanEndpoint {
-            address: local.addresses[0],
+            address: uplink.source,
             uplink: uplink.link.name.clone(),
-            port: mode.port(),
+            port: self.settings.port(),
             vni: VNI,
             is_used: wiring.summary.has_tunnel,
         };
@@ -287,8 +307,8 @@ impl Router {
     /// probably wrong, so the problems become critical.
     fn report_peers(&self, wiring: &Wiring, tunnel_family: Family) -> Vec<Problem> {
         let mut problems = obstacles::unreachable_peers(&wiring.peers);
-        let mut peer_addresses = wiring.peers.keys().flat_map(|name| &self.nodes[name].addresses);
-        if !peer_addresses.any(|address| Family::of(*address) == tunnel_family) {
+        let mut peer_addresses = wiring.peers.keys().flat_map(|name| self.nodes[name].all_addresses());
+        if !peer_addresses.any(|address| Family::of(address) == tunnel_family) {
             for problem in &mut problems {
                 problem.severity = Severity::Critical;
             }

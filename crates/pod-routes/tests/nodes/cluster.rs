@@ -24,6 +24,14 @@ impl Machine {
         self.host.enter(|| self.router.synchronize()).unwrap()
     }
 
+    /// Replaces the router, like a restart of the daemon with other settings.
+    pub(crate) fn restart(&mut self, settings: Settings) -> Vec<Problem> {
+        let settings = Settings { node: format!("node{}", self.number), ..settings };
+        let nodes = self.router.nodes().clone();
+        self.router = self.host.enter(|| Router::new(settings, nodes)).unwrap();
+        self.synchronize()
+    }
+
     /// Passes a change, and returns whether the router has handled it without looking at all nodes.
     pub(crate) fn update(&mut self, name: &str, node: Option<Node>) -> bool {
         self.host.enter(|| self.router.update(name, node)) == Update::Done
@@ -69,7 +77,8 @@ impl Cluster {
             host.set_sysctl("net/ipv4/conf/all/rp_filter", "1");
 
             let (node, unmasqueraded) = (format!("node{number}"), unmasqueraded.iter().map(|net| net.parse().unwrap()));
-            let settings = Settings { node, mode: *mode, mtu: None, unmasqueraded: unmasqueraded.collect() };
+            let settings =
+                Settings { node, mode: *mode, unmasqueraded: unmasqueraded.collect(), ..Settings::default() };
             let mut router = host.enter(|| Router::new(settings, nodes.clone())).unwrap();
             host.enter(|| router.synchronize()).unwrap();
             let wiring = router.wiring().unwrap();

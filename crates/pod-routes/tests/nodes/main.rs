@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod cluster;
+mod tunnel_endpoints;
 mod vm;
 
 use std::net::{IpAddr, UdpSocket};

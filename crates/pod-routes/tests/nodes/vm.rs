@@ -34,3 +34,14 @@ fn wireguard_encrypts_all_packets_of_pods_or_drops_them() {
     assert!(targets.contains(&"10.1.2.102".into()) && !targets.iter().any(|to| to.contains("244")), "{targets:?}");
     assert!(capture.frames().iter().all(|frame| frame.vxlan(4789).is_none()));
 }
+
+#[test]
+fn wireguard_reaches_a_node_behind_nat_at_its_own_port() {
+    require_features(&[Feature::WireGuard]);
+    let mut cluster = crate::tunnel_endpoints::cluster_with_nat(Wireguard);
+    let settings = pod_routes::Settings { mode: Wireguard, wireguard_port: Some(51820), ..Default::default() };
+    cluster.machines[1].restart(settings);
+    cluster.advertise();
+    cluster.assert_connected();
+    assert!(cluster.machines[1].host.run("ss -uln").contains(":51820"));
+}
