@@ -1,5 +1,5 @@
 //! Maintains the table `inet cnm-pods` on a Kubernetes node with routed pods. The table applies source NAT, and accepts
-//! the tunnel's VXLAN packets only from other nodes.
+//! the tunnel's VXLAN packets only from other nodes. With WireGuard, it drops pods' packets that bypass the tunnel.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,6 +18,8 @@ use crate::wire::{
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
 const TO_PODS: &str = "to-other-nodes";
 const SENDERS: &str = "vxlan-senders";
+/// The prefix of the names of the pods' interfaces on the node.
+const POD_LINK_PREFIX: &str = "veth";
 /// The mark of the packets that kube-proxy masquerades.
 const KUBE_PROXY_MARK: u32 = 0x4000;
 
@@ -48,6 +50,8 @@ pub struct PodRules {
     pub tunnel: &'static str,
     /// The VXLAN endpoint whose senders are filtered. `None` if the tunnel authenticates its senders itself.
     pub vxlan: Option<VxlanEndpoint>,
+    /// The subnets whose packets may enter and leave the node only through the tunnel. Empty without encryption.
+    pub encrypted: Vec<IpNet>,
     /// The prefix lengths that occur in [`PodElements::direct`], as one subnet per family and length.
     pub direct_masks: BTreeSet<IpNet>,
     /// The destinations for which the packets of pods are not masqueraded.
@@ -203,7 +207,28 @@ impl PodRules {
                 chain(name, Some(Hook { point, ..Hook::RAW }), vec![jump]),
             ]);
         }
+        if !self.encrypted.is_empty() {
+            let egress = Hook::filter(HookPoint::Postrouting, 0);
+            chains.extend([
+                chain("clear-text-in", Some(Hook::RAW), self.drop_clear_text(Selector::IIFNAME, Rule::saddr)),
+                chain("clear-text-out", Some(egress), self.drop_clear_text(Selector::OIFNAME, Rule::daddr)),
+            ]);
+        }
         chains
+    }
+
+    /// Returns rules that drop packets with a pod's address, unless their `interface` is the tunnel or stays within the
+    /// node. `match_address` selects the source or the destination address.
+    fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
+        let mut rules = vec![unchanged(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
+        for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
+            rules.push(unchanged(Rule::default().is(interface, Key::default().ifname(name).done()), reason));
+        }
+        for subnet in &self.encrypted {
+            let reason = format!("the pods in {subnet} must use {}", self.tunnel);
+            rules.push(match_address(Rule::default(), *subnet).verdict(Verdict::Drop).comment(&reason));
+        }
+        rules
     }
 
     /// Returns the rules of the chain `postrouting`. They decide before other programs' source NAT.

@@ -5,6 +5,7 @@ use linux::Linux;
 use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 
 use crate::device::{self, OWNER, VXLAN, WIREGUARD};
+use crate::pod_subnets::common_supernet;
 
 /// The prefix of the tunnel device's link alias. The rest of the alias lists the subnets that have accept rules.
 const ALIAS_PREFIX: &str = "pods in ";
@@ -22,8 +23,11 @@ const SHORTEST_IPV6_PREFIX: u8 = 32;
 pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = Vec::new();
     for pod_cidr in pod_cidrs {
-        let widened =
-            subnets.iter().enumerate().find_map(|(index, subnet)| Some((index, common_supernet(*subnet, pod_cidr)?)));
+        let shortest_prefix = if pod_cidr.addr().is_ipv4() { SHORTEST_IPV4_PREFIX } else { SHORTEST_IPV6_PREFIX };
+        let widened = subnets
+            .iter()
+            .enumerate()
+            .find_map(|(index, subnet)| Some((index, common_supernet(*subnet, pod_cidr, shortest_prefix)?)));
         match widened {
             Some((index, subnet)) => subnets[index] = subnet,
             None => subnets.push(pod_cidr.trunc()),
@@ -31,19 +35,6 @@ pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     }
     subnets.sort_unstable();
     subnets
-}
-
-/// Returns the smallest subnet that contains both subnets. `None` if it would be too large for an accept rule.
-fn common_supernet(first: IpNet, second: IpNet) -> Option<IpNet> {
-    let shortest_prefix = if second.addr().is_ipv4() { SHORTEST_IPV4_PREFIX } else { SHORTEST_IPV6_PREFIX };
-    let mut supernet = first;
-    while !supernet.contains(&second) {
-        if supernet.prefix_len() <= shortest_prefix {
-            return None;
-        }
-        supernet = supernet.supernet()?;
-    }
-    Some(supernet)
 }
 
 /// Makes other programs' firewalls forward the packets of `subnets`, and deletes cnm's accept rules for any previous

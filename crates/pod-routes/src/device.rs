@@ -114,6 +114,17 @@ pub(crate) fn find(kernel: &mut Linux, name: &str) -> anyhow::Result<Option<Link
     Ok(kernel.link(Netns::Host, &LinkName::Name(name.into()))?.filter(|link| link.group == network_group(OWNER)))
 }
 
+/// Whether cnm's tunnel device already has the gateway address of `pod_cidr`.
+pub(crate) fn has_gateway(kernel: &mut Linux, pod_cidr: IpNet) -> anyhow::Result<bool> {
+    for name in [VXLAN, WIREGUARD] {
+        if let Some(tunnel) = find(kernel, name)? {
+            let addresses = kernel.addresses(Netns::Host, tunnel.index)?;
+            return Ok(addresses.iter().any(|address| Some(address.addr()) == first_address(pod_cidr)));
+        }
+    }
+    Ok(false)
+}
+
 /// Deletes the device with this name, if cnm has created it.
 pub(crate) fn delete(kernel: &mut Linux, name: &str) -> anyhow::Result<()> {
     let deletion = find(kernel, name)?.map(|link| Change::DeleteLink(LinkName::Index(link.index)));

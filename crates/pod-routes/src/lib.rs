@@ -31,11 +31,14 @@ mod entries;
 mod node;
 mod obstacles;
 mod peer;
+mod pod_subnets;
 mod router;
 pub mod status;
+mod underlay;
 
 pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
 pub use router::{Router, Settings, Update, Wiring, has_tunnel, remove};
+pub use underlay::PodCidrOverlap;

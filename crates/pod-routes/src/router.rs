@@ -6,19 +6,24 @@ use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
-use model::{Family, Kernel, Link, Netns};
+use model::{Family, Kernel, Link, Netns, Route};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use problem::{Problem, Severity};
+use serde_json::{Value, json};
 use system::log;
 
+use crate::configuration::configuration;
 use crate::device::{self, Uplink, VNI, VXLAN, WIREGUARD};
 use crate::entries::{Entries, Links, NO_LINK};
 use crate::node::{Advertisement, Mode, Node, Nodes};
 use crate::peer::{Path, Peer, mac_of};
-use crate::{accept, obstacles, status};
+use crate::underlay::{PodCidrOverlap, Underlay};
+use crate::{accept, obstacles, pod_subnets, status};
 
 /// The smallest MTU with which a link can have IPv6.
 const IPV6_MIN_MTU: u32 = 1280;
+/// The key of the plugin `ptp` that lists the subnets of all pods.
+const POD_SUBNETS_KEY: &str = "unreachableSubnets";
 
 /// The operator's settings for the routed pod network.
 #[derive(Debug, Clone, Default)]
@@ -52,6 +57,8 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
+    /// The subnets of all pods, as last computed or restored. They include the `podCIDRs` of deleted nodes.
+    pod_subnets: Vec<IpNet>,
     wiring: Option<Wiring>,
     changes: usize,
 }
@@ -76,8 +83,21 @@ pub struct Wiring {
     pub advertisement: Advertisement,
     /// The other nodes with cnm, by name.
     pub peers: BTreeMap<String, Peer>,
+    /// The subnets of all pods of the cluster.
+    pod_subnets: Vec<IpNet>,
     links: Links,
     summary: Summary,
+}
+
+impl Wiring {
+    /// Returns this node's CNI configuration list. It names the subnets of all pods, so that a pod that starts before
+    /// the daemon cannot send to them by the default route.
+    #[must_use]
+    pub fn configuration(&self) -> Value {
+        let mut list = configuration(&self.pod_cidrs, self.mtu);
+        list["plugins"][0][POD_SUBNETS_KEY] = json!(self.pod_subnets);
+        list
+    }
 }
 
 /// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
@@ -110,7 +130,14 @@ impl Router {
     /// # Errors
     /// If the kernel has no nf_tables.
     pub fn new(settings: Settings, nodes: Nodes) -> anyhow::Result<Self> {
-        Ok(Self { settings, nodes, table: PodTable::open()?, wiring: None, changes: 0 })
+        Ok(Self { settings, nodes, table: PodTable::open()?, pod_subnets: Vec::new(), wiring: None, changes: 0 })
+    }
+
+    /// Reads the subnets of all pods from the node's CNI configuration list. After a boot, only that list knows the
+    /// `podCIDRs` of deleted nodes. Call this before the first [`Router::synchronize`].
+    pub fn restore_pod_subnets(&mut self, list: &Value) {
+        let subnets = list["plugins"][0][POD_SUBNETS_KEY].as_array().into_iter().flatten();
+        self.pod_subnets = subnets.filter_map(|subnet| Some(subnet.as_str()?.parse::<IpNet>().ok()?.trunc())).collect();
     }
 
     /// Returns all nodes of the cluster, including this node.
@@ -172,6 +199,10 @@ impl Router {
         let (Some(local), Some(wiring)) = (self.nodes.get(&self.settings.node), &mut self.wiring) else {
             return Ok(Update::NeedsFullSync);
         };
+        if self.nodes.get(name).is_some_and(|node| !pod_subnets::are_valid_for(&self.pod_subnets, local, node)) {
+            return Ok(Update::NeedsFullSync);
+        }
+
         let new_peer = self.nodes.get(name).and_then(|node| Peer::new(local, &wiring.advertisement, name, node));
         if new_peer.as_ref() == wiring.peers.get(name) {
             return Ok(Update::Done);
@@ -204,7 +235,7 @@ impl Router {
     /// cannot correct.
     ///
     /// # Errors
-    /// If this node cannot have pods, for example because it has no `podCIDR`.
+    /// If this node cannot have pods, for example because it has no `podCIDR`, or because of a [`PodCidrOverlap`].
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
         let local = this_node(&self.nodes, &self.settings.node)?.clone();
@@ -212,6 +243,12 @@ impl Router {
         let kernel = &mut Linux::open(None)?;
 
         let assigned = kernel.all_addresses(Netns::Host)?;
+        let main_routes = RoutingTable::open()?.main_routes()?;
+        let underlay = Underlay::new(&local, &self.nodes, &assigned, &main_routes);
+        let mut problems = check_pod_cidrs(kernel, &local, &underlay)?;
+        // Add the `unreachable` routes first, so that they exist even if the tunnel cannot be created.
+        self.synchronize_pod_subnets(kernel, &local, &underlay, &main_routes)?;
+
         let uplink = Uplink::find(kernel, &local, &assigned)?;
         let address = uplink.source;
         let largest_mtu = uplink.link.mtu.saturating_sub(self.settings.mode.overhead(address));
@@ -236,7 +273,7 @@ impl Router {
             lifecycle::enable_forwarding(kernel, Family::of(subnet.addr()))?;
         }
 
-        let mut problems = self.report_peers(&wiring, Family::of(address));
+        problems.extend(self.report_peers(&wiring, Family::of(address)));
         problems.extend(obstacles::invalid_tunnel_address(&local));
         if mtu > largest_mtu && wiring.summary.has_tunnel {
             let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
@@ -253,6 +290,24 @@ impl Router {
 
         self.wiring = Some(wiring);
         Ok(problems)
+    }
+
+    /// Updates the subnets of all pods, and their `unreachable` routes.
+    fn synchronize_pod_subnets(
+        &mut self,
+        kernel: &mut Linux,
+        local: &Node,
+        underlay: &Underlay,
+        main_routes: &[Route],
+    ) -> anyhow::Result<()> {
+        let mut previous = std::mem::take(&mut self.pod_subnets);
+        if previous.is_empty() {
+            let routes = main_routes.iter().filter(|route| pod_subnets::is_pod_subnet_route(route));
+            previous.extend(routes.map(|route| route.dst));
+        }
+        self.pod_subnets = pod_subnets::plan(local, &self.nodes, underlay, previous);
+        self.changes += pod_subnets::synchronize(kernel, &self.pod_subnets, main_routes)?;
+        Ok(())
     }
 
     /// Decides what this node advertises, and how it reaches each other node.
@@ -282,7 +337,15 @@ impl Router {
 
         let summary = Summary::of(&local.pod_cidrs, &peers);
         let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
-        Ok(Wiring { pod_cidrs: local.pod_cidrs.clone(), mtu, advertisement, peers, links, summary })
+        Ok(Wiring {
+            pod_cidrs: local.pod_cidrs.clone(),
+            mtu,
+            advertisement,
+            peers,
+            pod_subnets: self.pod_subnets.clone(),
+            links,
+            summary,
+        })
     }
 
     fn plan_rules(&self, local: &Node, uplink: &Uplink, wiring: &Wiring) -> PodRules {
@@ -298,6 +361,7 @@ impl Router {
             pod_cidrs: local.pod_cidrs.clone(),
             tunnel: mode.device(),
             vxlan: (mode != Mode::Wireguard).then_some(vxlan),
+            encrypted: if mode == Mode::Wireguard { wiring.pod_subnets.clone() } else { Vec::new() },
             direct_masks: wiring.summary.direct_masks.clone(),
             unmasqueraded: self.settings.unmasqueraded.clone(),
         }
@@ -347,6 +411,22 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     Ok(this)
 }
 
+/// Refuses a `podCIDR` of this node that overlaps the underlay, because its gateway address may belong to a router.
+///
+/// A `podCIDR` that is already in use is only reported, so that the node's running pods stay connected.
+fn check_pod_cidrs(kernel: &mut Linux, local: &Node, underlay: &Underlay) -> anyhow::Result<Vec<Problem>> {
+    let mut problems = Vec::new();
+    for &pod_cidr in &local.pod_cidrs {
+        let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
+        let overlap = PodCidrOverlap { pod_cidr, network };
+        if !device::has_gateway(kernel, pod_cidr)? {
+            return Err(overlap.into());
+        }
+        problems.push(overlap.to_problem());
+    }
+    Ok(problems)
+}
+
 /// Whether a [`Router`] has created its tunnel since the boot.
 pub fn has_tunnel() -> anyhow::Result<bool> {
     let kernel = &mut Linux::open(None)?;
@@ -359,7 +439,9 @@ pub fn remove() -> anyhow::Result<()> {
     device::delete(kernel, VXLAN)?;
     device::delete(kernel, WIREGUARD)?;
     // Direct and `unreachable` routes outlive the tunnel device. Replacing them with an empty set deletes them.
-    Entries::from_routes(&RoutingTable::open()?.main_routes()?).replace(kernel, NO_LINK, &Entries::default())?;
+    let main_routes = RoutingTable::open()?.main_routes()?;
+    Entries::from_routes(&main_routes).replace(kernel, NO_LINK, &Entries::default())?;
+    pod_subnets::synchronize(kernel, &[], &main_routes)?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
     system::file::remove(status::FILE.as_ref()).with_context(|| format!("delete {}", status::FILE))

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use cni::{AddResult, Dns, Error, Interface, Ip, Request};
+use cni::{AddResult, Command, Dns, Error, Interface, Ip, Request};
 use ipnet::IpNet;
 use model::configuration::{ignore_error_on_delete, is_deleting, masquerade_backend, mtu};
 use model::interface::{Dad, assign_interface, first_address, has_family, link_resources};
@@ -30,14 +30,16 @@ pub struct Ptp {
     ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     dns: Option<Dns>,
+    /// The subnets whose packets must not take the host's default route.
+    unreachable_subnets: Vec<IpNet>,
 }
 
 impl Driver for Ptp {
     const TYPE: &'static str = "ptp";
     const HELP: &'static str = "\
 ptp: a veth pair between each container and the host, without a bridge; the host routes between them.
-Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
-    const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu"];
+Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnets, ipam (required), dns";
+    const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnets"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
@@ -48,6 +50,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
             masquerade: ignore_error_on_delete(command, masquerade_backend(&conf, context, wanted))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
+            unreachable_subnets: parse_unreachable_subnets(request)?,
         };
 
         if !is_deleting(command) && network.ipam.is_none() {
@@ -92,7 +95,10 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
         }
 
         let families = Family::BOTH.into_iter().filter(|family| has_family(&result.ips, *family));
-        let network = families.map(|family| SharedResource::IpForwarding { family }).collect();
+        let mut network = Vec::from_iter(families.map(|family| SharedResource::IpForwarding { family }));
+        for subnet in &self.unreachable_subnets {
+            network.push(SharedResource::Unreachable(Route::unreachable(&owner.network, *subnet)));
+        }
 
         let mut endpoint = Vec::new();
         if has_family(&result.ips, Family::V6) {
@@ -116,6 +122,18 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, ipam (required), dns";
     fn needs(&self) -> Vec<Need> {
         self.masquerade.map(Need::Firewall).into_iter().collect()
     }
+}
+
+/// Reads the key `unreachableSubnets`. Only ADD uses it: the subnets change with the nodes of a Kubernetes cluster, so
+/// the saved configuration of a running container may have outdated subnets.
+fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
+    let mut subnets = Vec::new();
+    if request.command == Command::Add {
+        for subnet in request.conf().list("unreachableSubnets")? {
+            subnets.push(subnet.as_cidr()?);
+        }
+    }
+    Ok(subnets)
 }
 
 /// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet

@@ -45,6 +45,14 @@ impl Machine {
     }
 }
 
+/// Connects a pod with the CNI configuration that `router` has computed.
+pub(crate) fn start_pod(host: &Host, router: &Router, name: &str) -> Sandbox {
+    let list = router.wiring().unwrap().configuration();
+    let keys = list["plugins"][0].as_object().unwrap();
+    let conf = keys.iter().fold(Conf::new("ptp", NETWORK), |conf, (key, value)| conf.with(key, value.clone()));
+    host.attach(&conf, name).0
+}
+
 pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
     pub(crate) lan: Lan,
@@ -81,10 +89,7 @@ impl Cluster {
                 Settings { node, mode: *mode, unmasqueraded: unmasqueraded.collect(), ..Settings::default() };
             let mut router = host.enter(|| Router::new(settings, nodes.clone())).unwrap();
             host.enter(|| router.synchronize()).unwrap();
-            let wiring = router.wiring().unwrap();
-            let ptp = &pod_routes::configuration(&wiring.pod_cidrs, wiring.mtu)["plugins"][0];
-            let (pod, _) = host
-                .attach(&Conf::new("ptp", NETWORK).with("mtu", wiring.mtu).with("ipam", ptp["ipam"].clone()), "pod");
+            let pod = start_pod(&host, &router, "pod");
             Machine { pod, host, router, number }
         };
         let machines = (1..).zip(modes).map(start).collect();

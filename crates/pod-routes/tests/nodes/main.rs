@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod clear_text;
 mod cluster;
+mod overlap;
 mod tunnel_endpoints;
 mod vm;
 

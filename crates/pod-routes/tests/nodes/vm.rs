@@ -1,8 +1,11 @@
 //! The mode `wireguard`, which needs its kernel module.
 
+use std::net::UdpSocket;
+
 use cnm_tests::{Feature, require_features};
 use pod_routes::Mode::{Vxlan, Wireguard};
 
+use crate::clear_text::{assert_nothing_leaks, leaks};
 use crate::cluster::Cluster;
 
 #[test]
@@ -44,4 +47,41 @@ fn wireguard_reaches_a_node_behind_nat_at_its_own_port() {
     cluster.advertise();
     cluster.assert_connected();
     assert!(cluster.machines[1].host.run("ss -uln").contains(":51820"));
+}
+
+#[test]
+fn wireguard_sends_no_clear_text_without_a_route_to_a_node() {
+    require_features(&[Feature::WireGuard]);
+    assert_nothing_leaks(Wireguard);
+}
+
+#[test]
+fn wireguard_drops_packets_of_pods_that_bypass_the_tunnel() {
+    require_features(&[Feature::WireGuard]);
+    let cluster = Cluster::new(&[Wireguard, Wireguard]);
+    let (machine, station) = (&cluster.machines[0], &cluster.lan.station);
+    machine.host.set_sysctl("net/ipv4/conf/all/rp_filter", "0");
+    machine.host.set_sysctl("net/ipv4/conf/eth0/rp_filter", "0");
+    machine.host.ip_batch(&["route add 10.244.2.2 via 10.1.2.1", "route add fd00:244:0:2::2 via fd00:1:2::1"]);
+    station.ip_batch(&["route add 10.244.1.2 via 10.1.2.101", "route add fd00:244:0:1::2 via fd00:1:2::101"]);
+    station.set_sysctl("net/ipv6/ip_nonlocal_bind", "1");
+    station.ip_batch(&["address add 10.244.1.7 dev lo", "address add 10.244.2.7 dev lo"]);
+
+    let arrives = |source: &str| {
+        let pod = machine.addresses(2)[usize::from(source.contains(':'))];
+        station.assert_reaches(pod);
+        let mut capture = machine.pod.capture();
+        station.enter(|| UdpSocket::bind((source, 0)).unwrap().send_to(b"forged", (pod, 9)).unwrap());
+        // The ping takes the same path, so the datagram has arrived when the ping ends.
+        station.assert_reaches(pod);
+        capture.frames().iter().any(|frame| frame.bytes.ends_with(b"forged"))
+    };
+    let sources = ["10.244.1.7", "10.244.2.7", "fd00:244:0:1::7", "fd00:244:0:2::7"];
+    assert_eq!(sources.map(arrives), [false; 4]);
+    assert_eq!(leaks(&cluster.lan, &machine.pod, 2), [false; 2]);
+
+    // Without cnm's rules, the captures must show the packets.
+    machine.host.run("nft delete table inet cnm-pods");
+    assert_eq!(sources.map(arrives), [true; 4]);
+    assert_eq!(leaks(&cluster.lan, &machine.pod, 2), [true; 2]);
 }

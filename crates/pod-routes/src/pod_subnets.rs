@@ -1,0 +1,130 @@
+//! Keeps packets for pods off the default route, where they would be unencrypted.
+//!
+//! The API does not report the `--cluster-cidr`. So the *pod subnets* stand in for it: a few subnets that contain the
+//! `podCIDRs` of all present and deleted nodes. Each has an `unreachable` route, which applies if no better route
+//! exists. The plugin `ptp` adds such routes too, because pods may start before the daemon after a boot.
+
+use ipnet::IpNet;
+use linux::Linux;
+use model::{Change, Route};
+
+use crate::configuration::NETWORK;
+use crate::device;
+use crate::node::{Node, Nodes};
+use crate::underlay::Underlay;
+
+/// The shortest prefix lengths up to which the gap between two `podCIDRs` counts as pod addresses. A larger gap could
+/// contain the services or other machines, if the `podCIDRs` are assigned by hand.
+const SHORTEST_IPV4_PREFIX: u8 = 16;
+const SHORTEST_IPV6_PREFIX: u8 = 48;
+
+/// Whether the daemon or `ptp` has added `route` for a pod subnet.
+pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
+    route.is_last_resort_of(NETWORK)
+}
+
+/// Computes the pod subnets for the node `local`. The `previous` pod subnets contribute the deleted nodes.
+pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: Vec<IpNet>) -> Vec<IpNet> {
+    // A node whose podCIDR is outside the previous subnets may have joined another cluster.
+    let is_same_cluster = previous.iter().any(|subnet| subnet.contains(&local.pod_cidrs[0]));
+    let mut subnets = if is_same_cluster { previous } else { Vec::new() };
+    subnets.retain(|subnet| underlay.find_overlap(*subnet).is_none());
+
+    for node in nodes.values() {
+        for pod_cidr in &node.pod_cidrs {
+            // A node with cnm is routed even if its podCIDR is a part of a larger LAN.
+            let is_routed = node.advertisement.is_some();
+            let conflict = if is_routed { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
+            if conflict.is_none() {
+                subnets.push(pod_cidr.trunc());
+            }
+        }
+    }
+    subnets.retain(|subnet| has_pods_in_family(local, *subnet));
+    join(subnets, underlay)
+}
+
+/// Whether the pod `subnets` of the node `local` are still right for a new or changed `node`.
+pub(crate) fn are_valid_for(subnets: &[IpNet], local: &Node, node: &Node) -> bool {
+    let is_covered = |part: IpNet| subnets.iter().any(|subnet| subnet.contains(&part));
+    let mut pod_cidrs = node.pod_cidrs.iter().copied().filter(|pod_cidr| has_pods_in_family(local, *pod_cidr));
+    pod_cidrs.all(is_covered) && !node.all_addresses().map(IpNet::from).any(is_covered)
+}
+
+fn has_pods_in_family(node: &Node, subnet: IpNet) -> bool {
+    node.pod_cidrs.iter().any(|pod_cidr| pod_cidr.addr().is_ipv4() == subnet.addr().is_ipv4())
+}
+
+/// Replaces neighbouring subnets by the smallest subnet that contains them, unless that overlaps the underlay.
+fn join(mut subnets: Vec<IpNet>, underlay: &Underlay) -> Vec<IpNet> {
+    subnets.sort_unstable();
+    let mut joined: Vec<IpNet> = Vec::new();
+    for subnet in subnets {
+        let shortest_prefix = if subnet.addr().is_ipv4() { SHORTEST_IPV4_PREFIX } else { SHORTEST_IPV6_PREFIX };
+        if let Some(last) = joined.last_mut()
+            && let Some(supernet) = common_supernet(*last, subnet, shortest_prefix)
+            && (supernet == *last || underlay.find_overlap(supernet).is_none())
+        {
+            *last = supernet;
+        } else {
+            joined.push(subnet);
+        }
+    }
+    IpNet::aggregate(&joined)
+}
+
+/// Returns the smallest subnet that contains both subnets. `None` if `first` would grow beyond `shortest_prefix`.
+pub(crate) fn common_supernet(first: IpNet, second: IpNet, shortest_prefix: u8) -> Option<IpNet> {
+    let mut supernet = first;
+    while !supernet.contains(&second) {
+        if supernet.prefix_len() <= shortest_prefix {
+            return None;
+        }
+        supernet = supernet.supernet()?;
+    }
+    Some(supernet)
+}
+
+/// Adds the missing routes of the pod `subnets`, and then deletes outdated routes. Returns the number of changes.
+pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[Route]) -> anyhow::Result<usize> {
+    let existing = Vec::from_iter(main_routes.iter().filter(|route| is_pod_subnet_route(route)));
+    let mut additions = Vec::new();
+    for subnet in subnets {
+        let route = Route::unreachable(NETWORK, *subnet);
+        if !existing.contains(&&route) {
+            additions.push(Change::AddRoute(route));
+        }
+    }
+    let added = device::apply(kernel, &additions)?;
+
+    let outdated = existing.into_iter().filter(|route| !subnets.contains(&route.dst));
+    let deletions = Vec::from_iter(outdated.cloned().map(Change::DeleteRoute));
+    Ok(added + device::apply(kernel, &deletions)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(list: &str) -> Vec<IpNet> {
+        list.split_whitespace().map(|subnet| subnet.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn pod_subnets_include_deleted_nodes_and_exclude_other_networks() {
+        let underlay = Underlay { networks: parse("10.1.2.0/24"), addresses: [[10, 2, 2, 9].into()].into() };
+        for (pod_cidrs, previous, expected) in [
+            ("10.244.1.0/24 10.244.2.0/24", "", "10.244.0.0/22"),
+            ("10.244.1.0/24", "10.244.0.0/20", "10.244.0.0/20"),
+            ("10.244.1.0/24", "10.42.0.0/20", "10.244.1.0/24"),
+            ("10.64.0.0/24 10.100.0.0/24", "", "10.64.0.0/24 10.100.0.0/24"),
+            ("10.1.0.0/24 10.1.1.0/24 10.1.2.0/24 10.1.3.0/24", "", "10.1.0.0/23 10.1.3.0/24"),
+            ("10.2.1.0/24 10.2.3.0/24", "10.2.0.0/22", "10.2.1.0/24 10.2.3.0/24"),
+        ] {
+            let local = Node { pod_cidrs: parse(pod_cidrs), ..Node::default() };
+            let nodes = Nodes::from([(String::new(), local.clone())]);
+            assert_eq!(plan(&local, &nodes, &underlay, parse(previous)), parse(expected));
+            assert_eq!(plan(&local, &nodes, &underlay, parse(expected)), parse(expected));
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds the addresses that pods cannot have, because the nodes' own networks use them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use model::Route;
+use model::interface::first_address;
+use problem::Problem;
+
+use crate::node::{Node, Nodes};
+
+const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
+
+/// The error that this node's `podCIDR` overlaps a network of the nodes. No pod may get an address from that `podCIDR`.
+#[derive(Debug)]
+pub struct PodCidrOverlap {
+    pub(crate) pod_cidr: IpNet,
+    pub(crate) network: IpNet,
+}
+
+impl PodCidrOverlap {
+    fn message(&self) -> String {
+        format!("this node's podCIDR {} overlaps {}, which the nodes' own network uses", self.pod_cidr, self.network)
+    }
+
+    /// Describes the overlap on a node that already uses the `podCIDR`.
+    pub(crate) fn to_problem(&self) -> Problem {
+        Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
+    }
+}
+
+impl fmt::Display for PodCidrOverlap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {ADVICE}", self.message())
+    }
+}
+
+impl std::error::Error for PodCidrOverlap {}
+
+/// The networks and addresses that the nodes themselves use.
+pub(crate) struct Underlay {
+    /// The subnets of this node's interfaces.
+    pub(crate) networks: Vec<IpNet>,
+    /// The addresses of all nodes, and this node's default gateways.
+    pub(crate) addresses: BTreeSet<IpAddr>,
+}
+
+impl Underlay {
+    /// Collects the underlay as the node `local` sees it. `assigned` has its addresses with their link indexes.
+    pub(crate) fn new(local: &Node, nodes: &Nodes, assigned: &[(u32, IpNet)], main_routes: &[Route]) -> Self {
+        let mut networks = Vec::new();
+        for (_, address) in assigned {
+            // Tunnels, the pods' interfaces and kube-proxy's IPVS device have addresses without a subnet.
+            let has_subnet = address.prefix_len() < address.max_prefix_len();
+            // The bridge of an earlier pod network, such as flannel's cni0, has the gateway address of the podCIDR.
+            let is_pod_gateway = local.pod_cidrs.iter().any(|subnet| first_address(*subnet) == Some(address.addr()));
+            if has_subnet && !is_pod_gateway {
+                networks.push(address.trunc());
+            }
+        }
+
+        let mut addresses = BTreeSet::new();
+        addresses.extend(nodes.values().flat_map(Node::all_addresses));
+        addresses
+            .extend(main_routes.iter().filter(|route| route.dst.prefix_len() == 0).filter_map(|route| route.gateway));
+        Self { networks, addresses }
+    }
+
+    /// Returns a network or address of the underlay that lies within `subnet`.
+    pub(crate) fn find_within(&self, subnet: IpNet) -> Option<IpNet> {
+        let network = self.networks.iter().copied().find(|network| subnet.contains(network));
+        network.or_else(|| self.addresses.range(subnet.network()..=subnet.broadcast()).next().copied().map(IpNet::from))
+    }
+
+    /// Returns a network or address of the underlay that overlaps `subnet`.
+    pub(crate) fn find_overlap(&self, subnet: IpNet) -> Option<IpNet> {
+        self.networks.iter().copied().find(|network| network.contains(&subnet)).or_else(|| self.find_within(subnet))
+    }
+}
