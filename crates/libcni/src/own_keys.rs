@@ -53,6 +53,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
+    OwnKey::new("ptp", "unreachableSubnets", Safety),
     OwnKey::new("tuning", "unreachable", Safety),
 ];
 

@@ -22,6 +22,10 @@ pub struct Settings {
     pub mtu: Option<u16>,
     /// `NO_MASQUERADE`: the destinations to which pods' packets are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
+    /// `VXLAN_PORT`: the UDP port of the modes `vxlan` and `direct`.
+    pub vxlan_port: Option<u16>,
+    /// `WIREGUARD_PORT`: the UDP port of the mode `wireguard`.
+    pub wireguard_port: Option<u16>,
     /// `METRICS_ADDRESS`: where the metrics are served.
     pub metrics: SocketAddr,
     /// `POD_SUBNETS`: the subnets of all pods. Only the mode `overlay`, the pod network of cnm 0.2.0, uses them.
@@ -73,10 +77,12 @@ impl Settings {
             }
         };
 
+        let vxlan_port = parse_port("VXLAN_PORT", &value("VXLAN_PORT"))?;
+        let wireguard_port = parse_port("WIREGUARD_PORT", &value("WIREGUARD_PORT"))?;
         let subnets = parse_subnets("POD_SUBNETS", &value("POD_SUBNETS"))?;
         let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
         ensure!(unmasqueraded.len() <= MAX_UNMASQUERADED, "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets");
-        Ok(Self { node, mode, mtu, unmasqueraded, metrics, subnets, encrypted })
+        Ok(Self { node, mode, mtu, unmasqueraded, vxlan_port, wireguard_port, metrics, subnets, encrypted })
     }
 
     /// Returns the settings for the routed modes: `vxlan`, `direct` and `wireguard`.
@@ -88,6 +94,8 @@ impl Settings {
             mode: self.mode.unwrap_or(default),
             mtu: self.mtu.map(u32::from),
             unmasqueraded: self.unmasqueraded.clone(),
+            vxlan_port: self.vxlan_port,
+            wireguard_port: self.wireguard_port,
         }
     }
 
@@ -117,6 +125,14 @@ impl Settings {
             None => return None,
         };
         Some(OverlaySettings { subnets, encrypted: self.encrypted.unwrap_or(was_encrypted), mtu })
+    }
+}
+
+fn parse_port(name: &str, text: &str) -> anyhow::Result<Option<u16>> {
+    match text.parse() {
+        _ if text.is_empty() => Ok(None),
+        Ok(port @ 1..) => Ok(Some(port)),
+        _ => bail!("{name}: expected a UDP port from 1 to 65535, not {text:?}"),
     }
 }
 
@@ -175,6 +191,8 @@ pub(crate) mod tests {
             ("NO_MASQUERADE", "all"),
             ("ENCRYPTED", "ture"),
             ("MTU", "0"),
+            ("VXLAN_PORT", "0"),
+            ("WIREGUARD_PORT", "65536"),
             ("MODE", "host-gw"),
             ("METRICS_ADDRESS", "9794"),
         ] {

@@ -36,6 +36,7 @@ impl TestNode {
             addresses: vec![[10, 1, 2, 100 + number].into()],
             pod_cidrs: vec![format!("10.244.{number}.0/24").parse().unwrap()],
             advertisement: None,
+            tunnel_address: None,
             is_ready: true,
             is_network_unavailable: true,
         };

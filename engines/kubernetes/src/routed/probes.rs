@@ -14,7 +14,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use model::Family;
 use model::interface::first_address;
-use pod_routes::{Mode, Nodes, Path, Wiring};
+use pod_routes::{Nodes, Path, Wiring};
 use problem::{Problem, Severity};
 use system::message::and_more;
 
@@ -83,7 +83,7 @@ impl Probes {
             self.reachable.extend(large.first());
             replied.extend(large);
         }
-        Ok(self.judge(&sample, &replied, wiring.advertisement.mode))
+        Ok(self.judge(&sample, &replied, wiring.advertisement.tunnel_port()))
     }
 
     /// Returns the number of nodes that count as unreachable.
@@ -111,7 +111,7 @@ impl Probes {
     }
 
     /// Records the replies of a round, and reports the unreachable nodes for each transport and address family.
-    fn judge(&mut self, sample: &[ProbeTarget], replied: &BTreeSet<IpAddr>, mode: Mode) -> Vec<Problem> {
+    fn judge(&mut self, sample: &[ProbeTarget], replied: &BTreeSet<IpAddr>, tunnel_port: u16) -> Vec<Problem> {
         self.count_misses(sample, replied);
 
         let mut problems = Vec::new();
@@ -125,7 +125,7 @@ impl Probes {
                     if self.only_small.contains(&first.gateway) {
                         problems.push(describe_small_mtu(first, severity));
                     } else {
-                        problems.push(describe(first, unreachable.count(), mode, severity));
+                        problems.push(describe(first, unreachable.count(), tunnel_port, severity));
                     }
                 }
             }
@@ -187,7 +187,7 @@ fn describe_small_mtu(target: &ProbeTarget, severity: Severity) -> Problem {
     Problem::new(severity, msg, "set MTU to a smaller value, or raise the MTU of the network between the nodes")
 }
 
-fn describe(target: &ProbeTarget, further_nodes: usize, mode: Mode, severity: Severity) -> Problem {
+fn describe(target: &ProbeTarget, further_nodes: usize, tunnel_port: u16, severity: Severity) -> Problem {
     let (path, advice) = match target.transport {
         Transport::DirectRoute => {
             let advice = "the network between the nodes may drop packets with the addresses of pods: switch off its \
@@ -195,7 +195,7 @@ fn describe(target: &ProbeTarget, further_nodes: usize, mode: Mode, severity: Se
             ("by the direct route", advice.to_owned())
         }
         Transport::Tunnel => {
-            let advice = format!("open UDP port {} between the nodes, and check cnm's pod on that node", mode.port());
+            let advice = format!("open UDP port {tunnel_port} between the nodes, and check cnm's pod on that node");
             ("through the tunnel", advice)
         }
     };
@@ -218,7 +218,7 @@ mod tests {
         let sample = Vec::from_iter((0..nodes).map(target));
         let answered = sample[..answering].iter().map(|target| target.gateway).collect();
         let mut probes = Probes::default();
-        let all = Vec::from_iter((0..rounds).map(|_| probes.judge(&sample, &answered, Mode::Vxlan)));
+        let all = Vec::from_iter((0..rounds).map(|_| probes.judge(&sample, &answered, 4789)));
         all.last().unwrap().iter().map(|problem| problem.severity).collect()
     }
 

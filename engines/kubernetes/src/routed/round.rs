@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use model::Family;
-use pod_routes::{NETWORK, Nodes, Router, Update};
+use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update};
 use problem::Problem;
 use system::log;
 
@@ -90,6 +90,7 @@ impl RoutedNode {
                     let mode = self.settings.mode_among(&nodes);
                     log::info(format!("routing the pods in the mode {mode}"));
                     self.router.set_mode(mode);
+                    self.router.restore_pod_subnets(&files::installed().unwrap_or_default());
                 }
                 self.router.set_nodes(nodes);
                 self.has_nodes = true;
@@ -163,12 +164,17 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            let problems = self.router.synchronize()?;
+            let outcome = self.router.synchronize();
+            if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
+                // With an earlier file, the next pod would still give the node the podCIDR's gateway address.
+                network_file::remove()?;
+            }
+            let problems = outcome?;
             let pause = (start.elapsed() * ROUTES_PAUSE_FACTOR).min(MAX_ROUTES_PAUSE);
             self.route_comparison = PeriodicStep { problems, due: start + pause };
         }
         let wiring = self.router.wiring().context("the node has no routes")?;
-        let configuration = pod_routes::configuration(&wiring.pod_cidrs, wiring.mtu);
+        let configuration = wiring.configuration();
         network_file::install(configuration.clone())?;
         self.has_network = true;
 

@@ -13,7 +13,7 @@ use kube::api::{Patch, PatchParams};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Config, ResourceExt};
-use pod_routes::{Node, Nodes};
+use pod_routes::{Node, Nodes, TUNNEL_ADDRESS_ANNOTATION};
 use serde_json::json;
 
 /// The name of the annotation that holds a node's [`pod_routes::Advertisement`]: the mode and the data that other nodes
@@ -74,6 +74,7 @@ pub(crate) async fn answers(client: &Client, name: &str) -> bool {
 
 fn parse_node(node: core::Node) -> Node {
     let advertisement = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
+    let tunnel_address = node.annotations().get(TUNNEL_ADDRESS_ANNOTATION).cloned();
     let status = node.status.unwrap_or_default();
 
     let mut addresses = addresses_of_type(&status, "InternalIP");
@@ -84,6 +85,7 @@ fn parse_node(node: core::Node) -> Node {
     let pod_cidrs = node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_default();
     Node {
         addresses,
+        tunnel_address,
         pod_cidrs: pod_cidrs.iter().filter_map(|pod_cidr| pod_cidr.parse().ok()).collect(),
         advertisement,
         is_ready: has_condition(&status, "Ready"),
