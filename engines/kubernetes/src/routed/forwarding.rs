@@ -41,8 +41,10 @@ impl Forwarding {
     /// Updates `problem`. `other_node` is an address that answers this node's own pings. Without one, each pod pings
     /// the next pod.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
+        // The only pod of the only node has nobody to ping.
+        let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
         let mut failed = None;
-        for _ in 0..pods.len().min(SAMPLE_SIZE) {
+        for _ in 0..attempts {
             let pod = pods[self.cursor % pods.len()];
             let destination = other_node.unwrap_or(pods[(self.cursor + 1) % pods.len()].address);
             if gets_reply(pod, destination) {
