@@ -53,7 +53,8 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
-    OwnKey::new("ptp", "unreachableSubnets", Safety),
+    // No pod loses its isolation without this key, because the Kubernetes daemon adds the same routes.
+    OwnKey::new("ptp", "unreachableSubnets", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];
 
