@@ -104,7 +104,7 @@ pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<
         return;
     }
     let content = value.unwrap_or(Json::Null).pretty();
-    // Several threads and processes may repair containers of the same network.
+    // Use a unique temporary name: several threads and processes may repair containers of the same network.
     let temporary = Path::new(APPLIED_VALUES).join(format!(".{}-{:?}", process::id(), thread::current().id()));
     // Ignore errors: a full or read-only /run must not stop the repair.
     let _ = file::replace(&record, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
@@ -131,7 +131,8 @@ fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<SavedConfig
     configs
 }
 
-/// Whether two configurations describe one network. Networks of two runtimes may have the same name.
+/// Whether two configurations describe one network. It also compares the bridges, because networks of two runtimes may
+/// have the same name.
 fn is_same_network(first: &NetworkConfig, second: &NetworkConfig) -> bool {
     first.name == second.name && first.driver_conf().bridge() == second.driver_conf().bridge()
 }

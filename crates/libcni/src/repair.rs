@@ -3,9 +3,9 @@
 //! Each plugin's CHECK compares the kernel's state with the saved result. If CHECK reports a difference, the plugin is
 //! called again with REPAIR, a command that cnm adds to CNI. Other projects' plugins never get that command.
 //!
-//! cnm's plugins are not called for a link that lacks cnm's mark, the name or alias by which cnm recognises its links.
-//! Even if cnm's plugins are installed, the container's runtime may use other plugins, whose DEL would not remove what
-//! cnm has restored.
+//! cnm's plugins are called only for links that they have created, which are recognised by their name or alias. Any
+//! other link shows that the container's runtime uses another project's plugins, whose DEL would not remove what cnm
+//! has restored.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
@@ -66,8 +66,8 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The link was moved to another namespace, so the namespace at the saved path may belong to another container.
-        // Repair only the host's side.
+        // The link was moved to another namespace, so the path that ADD got as `CNI_NETNS` may belong to another
+        // container. Repair only the host's side.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
@@ -75,8 +75,9 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
-    // A repair can race with the runtime's DEL. cnm's driver then removes the restored state, but another project's
-    // driver would leave it behind. So skip the container if such a driver will execute the DEL.
+    // A repair can race with the runtime's DEL, and restore rules that DEL has just removed. The driver (the main
+    // plugin, like `bridge`) gets DEL last, and cnm's drivers then remove such rules again. Another project's driver
+    // would leave them behind, so skip the container if such a driver is installed.
     if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
@@ -115,7 +116,7 @@ pub fn repair(
             report.errors.push(Error::config("published ports are not restored until the error above is corrected"));
             continue;
         }
-        // `bandwidth` finds the veth pair by the interface's name in the container.
+        // Skip `bandwidth` for a renamed interface: it would look for the veth pair by the old name.
         if is_renamed && plugin.kind() == PluginKind::Bandwidth {
             continue;
         }

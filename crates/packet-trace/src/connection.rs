@@ -18,9 +18,10 @@ use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, endpoint};
 
-/// How long a packet may take inside the host. The server repeats a SYN-ACK after one second.
+/// How long a packet may take inside the host. It is less than the second after which a server repeats its SYN-ACK.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How much longer the trace waits for a packet that has left by a link. The kernel asks for a neighbour for 3 seconds.
+/// How much longer the trace waits for a packet that has left by a link. ARP and neighbour discovery take 3 seconds to
+/// give up.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connection to trace.
@@ -90,7 +91,7 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace that sends the probe, unless the probe has an `arrival`.
+    /// The namespace that sends the probe. A probe from another machine is injected at `arrival` instead.
     origin: &'a Namespace,
     arrival: Option<Arrival<'a>>,
     probe: Probe,
@@ -105,8 +106,8 @@ impl Client<'_> {
         }
     }
 
-    /// Returns the destination after the host's NAT, so that the container there can be traced, too. It is found with
-    /// an additional probe that does not get past the host.
+    /// Returns the destination address after the host's NAT, so that the container behind a published port can be
+    /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
         let mut session = Session::new(scout.signatures());
@@ -118,12 +119,14 @@ impl Client<'_> {
             session.stop_answers_at(arrival.namespace, arrival.entrance.link());
         }
 
-        // A local send also fails if the tracer has stopped the packet. Then all events are already queued.
+        // Do not wait if the send fails. It fails when the tracer drops the packet during the system call, and then the
+        // packet's events are already queued.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
 
         let path = session.path(Role::Request);
-        // A scout that the host has not stopped may have opened a connection with the probe's port.
+        // If the extra probe was not dropped, it may have opened a connection. Give the real probe another source port,
+        // so that it is not taken for a part of that connection.
         if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -150,7 +153,7 @@ impl Client<'_> {
         };
         if let Some(hop) = diagnosis.silent_udp_server() {
             let headers = hop.checkpoint.headers;
-            // Ignore a refusal: the diagnosis then looks for the reason why there is no reply.
+            // Reply in the server's place. Ignore a failed send: the diagnosis explains why the reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
             session
@@ -159,7 +162,8 @@ impl Client<'_> {
             diagnosis.reply = session.path(Role::Reply);
         }
 
-        // Close the connection while the tracers run: afterwards, nothing would stop a repeated SYN-ACK.
+        // Close the connection before the trace ends, or the server would repeat its SYN-ACK. If the probe imitates
+        // another machine, only the trace's rules keep that SYN-ACK from reaching the real machine.
         self.close(namespaces, &diagnosis.request);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());

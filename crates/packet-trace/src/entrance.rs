@@ -58,10 +58,11 @@ impl<'a> Entrance<'a> {
         Ok(())
     }
 
-    /// Moves the entrance past the rate limit of a bridge port. Returns `None` if `device` itself has a rate limit.
+    /// Makes the packet arrive at the bridge itself if the bridge port has a rate limit. Returns `None` if `device`
+    /// itself has a rate limit.
     ///
     /// A rate limit for incoming packets is a queue on an ifb device. A probe could wait there until the trace has
-    /// ended, and then nothing would stop it.
+    /// ended, and would then reach its destination, because only the trace's rules drop it.
     pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
         if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
             return Ok(Some(self));

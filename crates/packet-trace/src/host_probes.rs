@@ -1,4 +1,5 @@
-//! The probes of `cnm status`. They are created inside the host, and dropped after its last firewall rule.
+//! Sends the test packets (probes) of `cnm status`. They are injected at one of the host's links, and dropped after the
+//! host's last firewall rule, so that no container or other machine gets them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::sender::find_uplink;
 use crate::session::Session;
 use crate::steps::describe_redirection;
 
-/// How long to wait for the end of a probe that no rule is seen to drop. The kernel normally handles the whole probe
-/// within the system call that injects it.
+/// How long to wait for further events of a probe before it counts as vanished. The kernel normally handles the whole
+/// probe within the system call that injects it.
 const TIMEOUT: Duration = Duration::from_millis(15);
 /// How long to wait for the first event of a probe, which another CPU may handle.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ pub enum Observation {
     Passed {
         /// The destination after NAT.
         destination: SocketAddr,
-        /// Says who has changed the destination.
+        /// A description of the NAT rule that has changed the destination, for the user.
         redirection: Option<String>,
         /// The index of the output link, or 0 if the packet is for the host.
         output: u32,
@@ -45,7 +46,8 @@ pub enum Observation {
 /// Sends probes through the host's firewalls, one after the other.
 pub struct HostProbes<'a> {
     host: &'a Namespace,
-    /// This field must come before `session`, so that the probes are stopped as long as any can be injected.
+    /// This field is declared before `session`, so that it is dropped first. The session's rules keep the probes inside
+    /// the host, and must outlive the injector.
     injector: Injector,
     session: Session<'a>,
     /// The host's neighbour and forwarding entries.
@@ -130,7 +132,8 @@ impl<'a> HostProbes<'a> {
         let exit = path.last().map(|hop| hop.checkpoint);
         let Some((exit, connection)) = exit.zip(probe.connection()) else { return Ok(None) };
 
-        // Conntrack has not saved the stopped request. Without a connection, the reply would count as invalid.
+        // Create the conntrack entry, without which firewalls would treat the reply as invalid. The kernel has none,
+        // because the tracer has dropped the request before conntrack confirmed the connection.
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let lost = self.probe_reply(container, probe, exit);
@@ -142,12 +145,13 @@ impl<'a> HostProbes<'a> {
     /// Injects the reply to a request that would have left the host at `exit`. Returns why the reply is lost.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // Repeat the request, so that rules can set their marks on the new connection.
+        // Repeat the request, so that rules can set their `ct mark` on the conntrack entry that the caller has created.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
         let uplink = Entrance::of_machine(self.host, &self.entries, device, probe.destination.ip())?;
         let path = self.inject(uplink, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
-        // The created connection is in conntrack's default zone. Real connections may be in another zone, and work.
+        // A reply in the input hook has not matched the conntrack entry that the caller has created. That proves no
+        // fault: the entry is in the default zone, and the host may track real connections in another zone.
         if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
             return Ok(Some(Cause::new(
                 CauseKind::Unknown,
@@ -238,7 +242,8 @@ impl<'a> HostProbes<'a> {
             error: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // Between two hooks, the kernel may refuse only the imitation, such as a reply that IPsec has not encrypted.
+        // An unexplained loss between two hooks does not prove that real packets are lost. For example, an IPsec policy
+        // drops the injected reply because it is not encrypted, but would accept a real reply.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

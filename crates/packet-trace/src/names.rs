@@ -19,9 +19,9 @@ use crate::report::{Cause, CauseKind};
 
 const DNS_PORT: u16 = 53;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The C libraries ignore further `nameserver` lines.
+/// The number of `nameserver` lines that are used. glibc and musl have the same limit.
 const MAX_SERVERS: usize = 3;
-/// Kubernetes allows no more search domains.
+/// The number of search domains that are used. Kubernetes has the same limit.
 const MAX_DOMAINS: usize = 32;
 const MAX_FILE_SIZE: u64 = 64 << 20;
 

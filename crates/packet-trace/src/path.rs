@@ -1,10 +1,12 @@
-//! The way of one packet through the traced network namespaces.
+//! The path of one packet through the traced network namespaces, as a list of checkpoints. A checkpoint is a chain at
+//! the beginning or end of a netfilter hook, which reports the packet.
 
 use netfilter::tracer::{Action, Checkpoint, Event, HookPoint, Layer, MatchedRule, Position};
 
 use crate::namespace::Namespace;
 
-/// A checkpoint that a packet has reached, and the rules that have matched before the next checkpoint.
+/// A checkpoint (the beginning or end of a netfilter hook) that a packet has reached, and the rules that have matched
+/// before the next checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct Hop<'a> {
     pub(crate) namespace: &'a Namespace,
@@ -34,7 +36,7 @@ impl Hop<'_> {
         self.rules.last().filter(|rule| rule.action == Action::Drop)
     }
 
-    /// Whether the packet's way is known to end here.
+    /// Whether the packet was dropped here, by the tracer or by a firewall's rule or policy.
     pub(crate) fn is_final(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
     }
@@ -49,8 +51,8 @@ pub(crate) fn record<'a>(hops: &mut Vec<Hop<'a>>, namespace: &'a Namespace, even
     }
 }
 
-/// Returns the hops at which the packet was routed, and not bridged. `br_netfilter` calls the IP hooks for bridged
-/// frames, too: from inside the bridge's forward hook, and after the bridge's postrouting hook.
+/// Returns the hops at which the packet was routed, and not bridged. Being in an IP hook does not prove that, because
+/// `br_netfilter` also calls these hooks for a frame that has entered the bridge's forward hook.
 pub(crate) fn routed_hops<'a, 'n>(path: &'a [Hop<'n>]) -> Vec<&'a Hop<'n>> {
     let mut routed = Vec::new();
     let mut is_bridged = false;

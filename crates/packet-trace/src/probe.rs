@@ -34,7 +34,7 @@ const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
 /// The first byte of the flags in a recursive DNS query, and in its response.
 const DNS_QUERY: u8 = 0x01;
 const DNS_RESPONSE: u8 = 0x81;
-/// The TCP window of the probe with the number 0.
+/// The base of a TCP probe's window size. The window's lower bits carry `Probe::number`.
 const FIRST_WINDOW: u16 = 32768;
 
 /// The protocol of a probe.
@@ -54,7 +54,7 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// What a traced packet is.
+/// The role of a traced packet in the probe's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Request,
@@ -65,7 +65,7 @@ pub(crate) enum Role {
     Abort,
 }
 
-/// A pattern for the tracer, and what its packets are.
+/// A pattern by which the tracer recognises packets, and the role of these packets, such as request or reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Signature {
     pub(crate) role: Role,
@@ -81,7 +81,8 @@ pub(crate) struct Probe {
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
     pub(crate) id: u32,
-    /// Distinguishes TCP and UDP probes that have the same id. Only the number 0 gives a valid DNS query.
+    /// Distinguishes TCP and UDP probes that have the same id. A UDP probe carries the number as DNS's count of
+    /// additional records, so the query is valid only with the number 0.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,
@@ -217,8 +218,8 @@ impl Probe {
         udp_packet(self.source, self.destination, &self.pad(message, UDP_HEADER_LENGTH))
     }
 
-    /// Appends zeros, so that the IP packet gets the probe's size. `header_length` counts the transport header, if
-    /// `data` lacks it.
+    /// Appends zeros, so that the IP packet gets the probe's size. `header_length` is the length of the transport
+    /// header, or 0 if `data` already includes that header.
     fn pad(&self, mut data: Vec<u8>, header_length: u16) -> Vec<u8> {
         let length = self.size.saturating_sub(self.ip_header_length() + header_length);
         data.resize(data.len().max(length.into()), 0);

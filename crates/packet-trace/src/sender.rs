@@ -45,7 +45,7 @@ pub(crate) fn send_raw(
     let socket = socket.map_err(|error| {
         Error::internal(format!("cannot open a raw socket: {error}")).with_details("tracing needs CAP_NET_RAW")
     })?;
-    // Policy routing rules see the socket's address, not the address in the packet.
+    // Bind the socket to `source`: policy routing rules see the socket's address, not the address in the packet.
     let bound = socket.bind(&SocketAddr::new(source, 0).into());
     Ok(bound.and_then(|()| socket.send_to(packet, &destination.into())).map(drop))
 }
@@ -91,7 +91,8 @@ impl<'a> Arrival<'a> {
             return at(host, find_uplink(host, tunnel.peer.ip(), tunnel.device.local)?, Some(tunnel));
         }
 
-        // The host does not route the packets of a container that is directly on the sender's network, as with macvlan.
+        // Inject the probe inside the container if the container is directly on the LAN, as with macvlan. Real packets
+        // reach such a container without being routed by the host.
         if let Some(target) = target
             && let Some(link) = target.link_with(destination)
             && let Some(route) = target.route_to(source)?
@@ -112,8 +113,8 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Says where a packet ends in the namespace of the arrival: the other machine must not get answers to a probe that
-    /// it has not sent.
+    /// Returns where the tracer drops the packets of `signature`. Replies and ICMP errors are dropped before they
+    /// leave, because the imitated machine must not get answers to a probe that it has not sent.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_answer = matches!(signature.role, Role::Reply | Role::Error);
         if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
@@ -127,8 +128,12 @@ fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool
         && gateway.is_none_or(|gateway| host.link_with(gateway).is_none())
 }
 
-/// Returns the host's link at which a packet from `source` to `destination` arrives: the link to the sender's subnet,
-/// or else the uplink that has the destination address, or else the link of the route back to the sender.
+/// Returns the host's link at which a packet from `source` to `destination` arrives. It is the first of these that
+/// exists:
+///
+/// 1. the link in the sender's subnet;
+/// 2. the uplink that has the destination address;
+/// 3. the link of the route back to the sender.
 pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr) -> Result<&Link, Error> {
     let is_uplink = |link: &&Link| {
         link.name != "lo"
@@ -164,7 +169,8 @@ fn find_tunnel(
             return None;
         }
 
-        // In an overlay, the frame is for a container or for the bridge. A routed tunnel has no bridge.
+        // Choose the inner frame's receiver. In an overlay, it is the container or else the bridge. If the VXLAN device
+        // has no bridge, it is that device itself.
         let bridge = host.links.get(&link.master);
         let is_on_bridge = |veth: &&Link| host.peer_of(veth).is_some_and(|peer| peer.master == link.master);
         let container = target.and_then(|target| target.link_with(destination)).filter(is_on_bridge);

@@ -12,7 +12,7 @@ use crate::namespace::Namespace;
 use crate::path::{Hop, record};
 use crate::probe::{Role, Signature};
 
-/// The tracers for one set of signatures.
+/// A running trace: one tracer for each watched network namespace, all of which look for the same packets.
 pub(crate) struct Session<'a> {
     signatures: Vec<Signature>,
     traced: Vec<TracedNamespace<'a>>,
@@ -32,7 +32,7 @@ impl<'a> Session<'a> {
         Self { signatures, traced: Vec::new(), blind: Vec::new() }
     }
 
-    /// Begins to trace a network namespace. `stop` says where the packets of each signature end.
+    /// Begins to trace a network namespace. `stop` says where the tracer drops the packets of each signature.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
@@ -53,7 +53,8 @@ impl<'a> Session<'a> {
     /// Keeps the answers of `reject` rules from leaving by the link at which a probe is injected.
     pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
-            // Ignore a kernel without the egress hook. The receiver has no such connection, and discards the answer.
+            // Ignore the error of a kernel without the egress hook. An answer may then leave, which is harmless: its
+            // receiver knows no such connection, and discards it.
             let _ = traced.tracer.stop_at_egress(&link.name);
         }
     }
@@ -65,7 +66,8 @@ impl<'a> Session<'a> {
             let remaining = deadline.saturating_duration_since(Instant::now());
             self.read()?;
             if is_done(self) {
-                // A tracer that was read first may have got earlier events of the same packet meanwhile.
+                // Read once more. The namespaces are read in turn, so the packet may have passed one of them just after
+                // that namespace was read.
                 return self.read().map(|()| true);
             }
             if remaining.is_zero() {
@@ -93,8 +95,8 @@ impl<'a> Session<'a> {
 
     /// Returns the hops of the packet with this role, in order.
     ///
-    /// Events have no timestamps. But a packet always leaves a container before it passes the host, and enters a
-    /// container afterwards.
+    /// Events have no timestamps, so the namespaces are put in the order in which every packet passes them: the sending
+    /// container, the host, the receiving container.
     pub(crate) fn path(&self, role: Role) -> Vec<Hop<'a>> {
         let mut sent = Vec::new();
         let mut on_host = Vec::new();

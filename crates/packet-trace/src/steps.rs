@@ -44,7 +44,7 @@ impl<'a> StepList<'a> {
                 self.add_translation(previous, hop)?;
             }
 
-            // NAT and marks in the output hook can change the route of a local packet, so it is known only afterwards.
+            // Report a local packet's route only after the output hook, where NAT and firewall marks can change it.
             let has_new_route = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First)
                 || previous.is_some_and(|previous| previous.is_at(Layer::Ip, HookPoint::Output, Position::Last));
             if has_new_route && routed.iter().any(|other| std::ptr::eq(*other, hop)) {

@@ -26,7 +26,7 @@ pub(crate) fn unreachable_peers(peers: &BTreeMap<String, Peer>) -> Vec<Problem> 
     problems
 }
 
-/// Reports an annotated tunnel address that all nodes ignore, because it is not valid.
+/// Reports an invalid tunnel address in this node's annotation. All nodes ignore such a value.
 pub(crate) fn invalid_tunnel_address(local: &Node) -> Option<Problem> {
     let value = local.tunnel_address.as_ref()?;
     if local.annotated_address().is_some() {

@@ -97,8 +97,11 @@ impl Peer {
         })
     }
 
-    /// Returns the addresses of a reachable peer for the firewall's set of nodes. The set also needs an overridden
-    /// address, because pods could otherwise send into the peer's tunnel at that address.
+    /// Returns the addresses of a reachable peer for the nftables sets `nodes4` and `nodes6`: its tunnel address, and
+    /// the address that its kubelet reports.
+    ///
+    /// The firewall drops the VXLAN packets that pods send to addresses in these sets. If one of the two addresses were
+    /// missing, a pod could use it to inject packets into the peer's tunnel.
     pub(crate) fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.address.into_iter().chain(self.address.and(self.reported_address))
     }
@@ -180,7 +183,8 @@ fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement)
     if local.mode == Mode::Wireguard || local.tunnel_port() == remote.tunnel_port() {
         return None;
     }
-    // A critical problem would halt the rolling update that changes the port.
+    // Report only an error: the ports differ during a rolling update that changes them. A critical problem would make
+    // cnm's pod unready, and so halt that update.
     Some(Problem::error(
         format!("node {name} has the VXLAN port {}, and this node {}", remote.tunnel_port(), local.tunnel_port()),
         "its pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",
@@ -236,7 +240,7 @@ mod tests {
         assert_eq!(peer(&this, &Node { advertisement: None, ..twin }), None);
     }
 
-    /// Nodes of all versions compute each other's MAC addresses.
+    /// Nodes compute each other's MAC addresses, so all versions of cnm must get the same result.
     #[test]
     fn the_mac_address_of_a_node_never_changes() {
         assert_eq!(mac_of("node1").to_string(), "7a:ae:6d:b0:92:1b");

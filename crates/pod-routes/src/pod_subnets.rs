@@ -1,8 +1,9 @@
 //! Keeps packets for pods off the default route, where they would be unencrypted.
 //!
-//! The API does not report the `--cluster-cidr`. So the *pod subnets* stand in for it: a few subnets that contain the
-//! `podCIDRs` of all present and deleted nodes. Each has an `unreachable` route, which applies if no better route
-//! exists. The plugin `ptp` adds such routes too, because pods may start before the daemon after a boot.
+//! An `unreachable` route for the whole `--cluster-cidr` would do that, but the Kubernetes API does not report this
+//! range. So the *pod subnets* stand in for it: a few subnets that contain the `podCIDRs` of all present and deleted
+//! nodes. Each has an `unreachable` route, which applies if no better route exists. The plugin `ptp` adds such routes
+//! too, because pods may start before the daemon after a boot.
 
 use ipnet::IpNet;
 use linux::Linux;
@@ -13,8 +14,8 @@ use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
-/// The shortest prefix lengths up to which the gap between two `podCIDRs` counts as pod addresses. A larger gap could
-/// contain the services or other machines, if the `podCIDRs` are assigned by hand.
+/// The prefix length of the largest subnet into which `podCIDRs` are merged. Merging also makes the addresses between
+/// them unreachable. If `podCIDRs` are assigned by hand, a larger gap could contain services or other machines.
 const SHORTEST_IPV4_PREFIX: u8 = 16;
 const SHORTEST_IPV6_PREFIX: u8 = 48;
 
@@ -23,16 +24,18 @@ pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
     route.is_last_resort_of(NETWORK)
 }
 
-/// Computes the pod subnets for the node `local`. The `previous` pod subnets contribute the deleted nodes.
+/// Computes the subnets that get an `unreachable` route on the node `local`. They cover the `podCIDRs` of all `nodes`.
+/// The `previous` subnets are included, so that the `podCIDRs` of deleted nodes stay covered.
 pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: Vec<IpNet>) -> Vec<IpNet> {
-    // A node whose podCIDR is outside the previous subnets may have joined another cluster.
+    // Discard the previous subnets if they lack this node's podCIDR: the node may have joined another cluster.
     let is_same_cluster = previous.iter().any(|subnet| subnet.contains(&local.pod_cidrs[0]));
     let mut subnets = if is_same_cluster { previous } else { Vec::new() };
     subnets.retain(|subnet| underlay.find_overlap(*subnet).is_none());
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // A node with cnm is routed even if its podCIDR is a part of a larger LAN.
+            // Leave out a podCIDR that overlaps the nodes' own networks, which must stay reachable. If it only lies
+            // inside a larger LAN and its node runs cnm, keep it: cnm routes that podCIDR to the node anyway.
             let is_routed = node.advertisement.is_some();
             let conflict = if is_routed { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {
@@ -44,7 +47,8 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
     join(subnets, underlay)
 }
 
-/// Whether the pod `subnets` of the node `local` are still right for a new or changed `node`.
+/// Whether the pod `subnets` of the node `local` are still right for a new or changed `node`: they must cover its
+/// `podCIDRs`, but none of its own addresses.
 pub(crate) fn are_valid_for(subnets: &[IpNet], local: &Node, node: &Node) -> bool {
     let is_covered = |part: IpNet| subnets.iter().any(|subnet| subnet.contains(&part));
     let mut pod_cidrs = node.pod_cidrs.iter().copied().filter(|pod_cidr| has_pods_in_family(local, *pod_cidr));

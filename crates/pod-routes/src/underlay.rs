@@ -48,13 +48,15 @@ pub(crate) struct Underlay {
 }
 
 impl Underlay {
-    /// Collects the underlay as the node `local` sees it. `assigned` has its addresses with their link indexes.
+    /// Collects the underlay as the node `local` sees it. `assigned` lists the addresses of that node's links, each
+    /// with the link's index.
     pub(crate) fn new(local: &Node, nodes: &Nodes, assigned: &[(u32, IpNet)], main_routes: &[Route]) -> Self {
         let mut networks = Vec::new();
         for (_, address) in assigned {
-            // Tunnels, the pods' interfaces and kube-proxy's IPVS device have addresses without a subnet.
+            // Skip /32 and /128 addresses, as on tunnels, the pods' interfaces and kube-proxy's IPVS device.
             let has_subnet = address.prefix_len() < address.max_prefix_len();
-            // The bridge of an earlier pod network, such as flannel's cni0, has the gateway address of the podCIDR.
+            // Skip the podCIDR's gateway address. It is no sign of a LAN: the bridge of an earlier pod network, such as
+            // flannel's cni0, may still have it.
             let is_pod_gateway = local.pod_cidrs.iter().any(|subnet| first_address(*subnet) == Some(address.addr()));
             if has_subnet && !is_pod_gateway {
                 networks.push(address.trunc());

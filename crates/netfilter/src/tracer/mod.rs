@@ -27,7 +27,8 @@ use crate::wire::{Expression, Hook, Nft, Rule, Selector, Step, TRANSPORT_HEADER,
 pub(crate) const TABLE_PREFIX: &str = "cnm-trace-";
 /// The netlink multicast group for trace events.
 const NFNLGRP_NFTRACE: u32 = 9;
-/// The limit of the queue of events. Each tracer also gets the events of all other tracers' packets and chains.
+/// The size of the receive buffer for events. It is large, because each tracer also gets the events of all other
+/// tracers' packets and chains.
 const EVENT_QUEUE_BYTES: usize = 64 << 20;
 /// The priority of the tracer's first chain in each hook. It is not `i32::MIN`, because `br_netfilter` uses that value.
 const FIRST_PRIORITY: i32 = i32::MIN + 1;
@@ -52,7 +53,8 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Returns a rule without a verdict that matches the packets. `None` if the family does not look for them.
+    /// Returns a rule without a verdict that matches the packets. Returns `None` if the pattern has a `destination` and
+    /// `family` is not `inet`.
     fn to_rule(&self, family: TableFamily) -> Option<Rule> {
         let mut rule = Rule::default().l4proto(self.protocol);
         if let Some(destination) = self.destination {
@@ -157,10 +159,11 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Drops the packets that must not leave in the egress hook of a device, too. Fails before Linux 5.16.
+    /// Adds a chain to the egress hook of `device` that drops the packets of all patterns except those with
+    /// `Stop::Never`. Fails before Linux 5.16.
     ///
-    /// With `br_netfilter` and in the family `netdev`, `reject` sends its answer directly to the input device, so the
-    /// answer passes no checkpoint.
+    /// The tracer's other chains can miss the TCP reset or ICMP error of a `reject` rule: with `br_netfilter` and in
+    /// the family `netdev`, the kernel sends that answer directly out of the input device.
     pub fn stop_at_egress(&mut self, device: &str) -> Result<(), KernelError> {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());

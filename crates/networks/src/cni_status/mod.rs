@@ -57,7 +57,8 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
 /// Builds a plugin's request for GC or STATUS.
 ///
 /// These commands exist only since CNI 1.1.0, so a lower `cniVersion` is raised to 1.1.0 for cnm's plugins. Returns
-/// `None` if the network has a lower version, and the plugin is another project's or its IPAM plugin lacks 1.1.0.
+/// `None` if the version is lower and cannot be raised: the plugin is another project's, or its IPAM plugin does not
+/// support 1.1.0.
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.

@@ -68,7 +68,7 @@ impl Containers {
             }
         }
 
-        // Skip the containers that have just ended, or that use the host's network.
+        // `read_container` fails for containers that have just ended, or that use the host's network. Skip them.
         for container in of_engines.iter().filter_map(|one| read_container(&one.name, one.netns()).ok()) {
             let Some(inode) = inode(&container.netns) else { continue };
             let known = by_inode.entry(inode).or_insert_with(|| container.clone());

@@ -24,8 +24,9 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
 
-    // Only this host knows for which container an ingress address stands. The other host can trace a packet from this
-    // host's own address in the overlay instead.
+    // An ingress address is this host's private alias for a container on another host, so the other host cannot trace
+    // to it. Use the container's real address, which is the next hop of the alias's route. As the source, use this
+    // host's address in the overlay.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;

@@ -30,7 +30,7 @@ pub struct TraceOptions {
     pub to: Target,
     /// The family to use if both ends have both. The default is IPv4.
     pub family: Option<Family>,
-    /// The host's interface at which a packet from elsewhere arrives.
+    /// The host's interface at which a packet from another machine arrives.
     pub interface: Option<String>,
     /// The length of a UDP or ICMP probe.
     pub size: Option<u16>,
@@ -78,7 +78,7 @@ enum Server {
     Unresolved(Cause),
 }
 
-/// What is needed to find the ends of a trace.
+/// Resolves the arguments `FROM` and `TO` of `cnm trace` to a client and a server.
 struct Ends<'a> {
     host: Namespace,
     containers: Containers,
@@ -123,7 +123,8 @@ impl Ends<'_> {
             return Ok(Server::At(self.host_addresses_for(source), None));
         }
 
-        // A container asks its DNS server first, which may know an alias, or a container on another host.
+        // If the client is a container, try its DNS before this host's container names. The DNS may also know aliases,
+        // and containers on other hosts.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
         let mut failure = None;
         if client.is_some() && !name.contains('/') {
@@ -181,7 +182,7 @@ impl Ends<'_> {
                 .with_details("both ends need IPv4, or both need IPv6; -4 and -6 must agree with them"));
         };
 
-        // The host would forward the probe with a forged source address.
+        // Refuse a trace between two other machines: the host would send out a probe with a forged source address.
         let is_here = self.is_own(address) || self.containers.with_address(address).is_some();
         if matches!(source, Source::Elsewhere { .. }) && !is_here {
             return Err(Error::config(format!("neither {from} nor {address} is on this host"))

@@ -25,7 +25,7 @@ const OPTIONS: [(&str, &str, &str); 8] = [
 ];
 const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
 
-/// The programs that are known by the beginning of their tables' or chains' names.
+/// Prefixes of table and chain names, each with the program that creates such tables or chains.
 const OWNERS: [(&str, &str); 8] = [
     ("cnm", "cnm"),
     ("firewalld", "firewalld"),
@@ -59,7 +59,8 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
     let mut cause = if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {
-        // Many firewalls refuse packets in one common chain. Then the rule that leads there is the decision.
+        // Also name the rule that jumps to this chain. Many firewalls refuse all packets in one shared chain, so only
+        // the jump shows why this packet was refused.
         if let Some(caller) = callers.first() {
             location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
         }
@@ -114,7 +115,8 @@ fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
     if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
         return None;
     }
-    // An active ufw sets the policy of each chain that leads to its users' rules.
+    // A policy (which has no handle) belongs to ufw if the packet has passed a chain `ufw-user-…` in the same table:
+    // that shows that ufw is active, and an active ufw sets the policies.
     let leads_to_ufw = |other: &MatchedRule| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain));
     if rule.handle.is_none() && hop.rules.iter().any(|other| other.table() == rule.table() && leads_to_ufw(other)) {
         return Some("ufw");
@@ -132,7 +134,8 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     if is_ufw_user_chain(&rule.chain) {
         return Some("find the rule with `ufw status numbered`, and remove it with `ufw delete NUMBER`".into());
     }
-    // `ufw allow` comes too late for the rules of /etc/ufw/before.rules, and does not know ICMP.
+    // `ufw allow` cannot help if the packet was dropped before the user's rules, as by /etc/ufw/before.rules. It also
+    // does not support ICMP.
     let has_passed_user_rules =
         hop.rules.iter().any(|other| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain)));
     if !has_passed_user_rules || protocol == Protocol::Icmp {

@@ -35,7 +35,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         return Ok(cause);
     }
 
-    // For a bridged frame, only the bridge's own checkpoint names the port. `br_netfilter` adds two hops after it.
+    // Only the hop in the bridge's postrouting hook names the output port of a bridged frame. Search the last three
+    // hops, because `br_netfilter` adds two more after that hop.
     let at_port =
         path.iter().rev().take(3).find(|hop| hop.is_at(Layer::Bridge, HookPoint::Postrouting, Position::Last));
     let checkpoint = at_port.unwrap_or(last).checkpoint;
@@ -90,7 +91,7 @@ fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u
         }
     }
 
-    // A link that is down comes first, because it takes the carrier from its peer and its bridge.
+    // Examine the links that are down first. Their peers and bridges may lack a carrier, but that is only a symptom.
     interfaces.sort_by_key(|(_, link)| link.up);
     if let Some(cause) = interfaces.iter().find_map(|(namespace, link)| find_link_fault(namespace, link, length)) {
         return Some(cause);

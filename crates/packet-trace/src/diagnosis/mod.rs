@@ -1,7 +1,8 @@
 //! Finds out why a packet did not get further than its last hop.
 //!
-//! The last hop says which part of the kernel had the packet next: a firewall, routing, a link or a socket. Each has a
-//! submodule that reads the state of that part.
+//! A hop is the beginning or end of a netfilter hook at which the packet was seen. The last hop says which part of the
+//! kernel had the packet next: a firewall, routing, a link or a socket. Each has a submodule that reads the state of
+//! that part.
 
 mod firewall;
 mod link;
@@ -26,9 +27,9 @@ use crate::steps::endpoint;
 pub(crate) struct Diagnosis<'a> {
     /// The traced namespaces. The first is the host.
     pub(crate) namespaces: &'a [&'a Namespace],
-    /// The namespace that has sent the probe. It is the host for a probe from elsewhere.
+    /// The namespace that has sent the probe. It is the host if the probe imitates another machine's packet.
     pub(crate) origin: &'a Namespace,
-    /// The link at which a probe from elsewhere has arrived.
+    /// The link at which the probe was injected. `None` if the probe was sent through a socket.
     pub(crate) arrival: Option<&'a Link>,
     pub(crate) probe: Probe,
     pub(crate) send_error: Option<io::Error>,
@@ -132,7 +133,7 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Explains why the probe has not even reached the first checkpoint.
+    /// Explains why the probe was not seen in any netfilter hook.
     fn explain_unsent(&self) -> Result<Cause, Error> {
         if let Some(link) = self.arrival {
             let text =

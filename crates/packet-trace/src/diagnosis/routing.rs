@@ -12,7 +12,7 @@ use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind};
 
-/// Returns what the kernel's route lookup knows about the packet at a hop.
+/// Returns the inputs of a route lookup for the packet at a hop: its addresses, input link and firewall mark.
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     let checkpoint = hop.checkpoint;
     let mut input = checkpoint.input;
@@ -46,8 +46,8 @@ pub(super) fn describe_exit(path: &[Hop<'_>]) -> Result<String, Error> {
     last_routed(path).map_or(Ok("another link".into()), describe)
 }
 
-/// Returns the neighbour that gets the packet of a hop. `None` if the route has several next hops, or if the lookup
-/// disagrees with the trace.
+/// Looks up the next hop's address for the packet at `hop`. Returns `None` unless the route has exactly one output
+/// link, and that is the link which the traced packet took.
 pub(super) fn next_hop(hop: &Hop<'_>) -> Result<Option<IpAddr>, Error> {
     let packet = packet_at(hop);
     let route = hop.namespace.routing_table()?.route(packet)?;
@@ -89,7 +89,7 @@ const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or progr
 
 /// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
 pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin: &Namespace) -> Result<Cause, Error> {
-    // The kernel deletes the routes of a link that goes down.
+    // The real cause may be a link that is down, because the kernel deletes the routes of such a link.
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));

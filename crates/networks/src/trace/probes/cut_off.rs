@@ -18,7 +18,7 @@ use crate::properties::{forwarding_device, has_pod_routes};
 pub(crate) struct CutOff {
     pub(crate) network: String,
     pub(crate) error: Error,
-    /// Whether a chain's default drops the packets, and not a rule that someone has written for them.
+    /// Whether a forward chain's policy or catch-all rule drops the packets, and not a rule that is aimed at them.
     pub(crate) is_by_default: bool,
 }
 
@@ -94,7 +94,8 @@ fn is_by_default(cause: &Cause) -> Result<bool, Error> {
         return Ok(false);
     }
     let Some(rule) = &cause.rule else {
-        // The kernel does not trace the legacy iptables, so only its default is known.
+        // No traced rule has dropped the probe, but the kernel does not trace the legacy iptables. If its `FORWARD`
+        // chain drops by default, assume that this default is the cause.
         return Ok(default_drop_chains()
             .unwrap_or_default()
             .iter()
@@ -108,7 +109,8 @@ fn is_by_default(cause: &Cause) -> Result<bool, Error> {
     Ok(rule.matched.is_unconditional()?)
 }
 
-/// Returns a warning for a network that cannot be probed, if it gets no accept rules although a chain drops by default.
+/// Returns a warning if another firewall's chain drops by default, and cnm adds no accept rules for the network. This
+/// check replaces the probe for a network that cannot be probed.
 pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Option<Error> {
     if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
         return None;
@@ -142,7 +144,7 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
     };
 
-    // With a gateway mode, cnm's own table limits the connections to the network.
+    // With a gateway mode, it is safe to accept all packets to the network here: cnm's own table enforces the mode.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
     let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
         vec![from, to]

@@ -1,5 +1,5 @@
-//! The probes of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the outside, and one
-//! from outside to each published port.
+//! The test packets (probes) of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the
+//! outside, and one from outside to each published port.
 
 mod cut_off;
 mod outbound;
@@ -24,7 +24,7 @@ pub(crate) enum Ports {
     None,
     /// The ports of the given networks' containers on this host.
     OfNetworks,
-    /// Also the ingress ports whose containers are on other hosts.
+    /// All published ports, including the ingress ports whose containers are on other hosts.
     All,
 }
 
@@ -34,7 +34,7 @@ pub(crate) enum Ports {
 pub struct Probes {
     /// One connection from each network and family to the outside.
     pub outbound: Vec<ProbedConnection>,
-    /// One connection from outside to each published port in the sample.
+    /// One connection from outside to each probed port. On a host with many published ports, only some are probed.
     pub ports: Vec<ProbedConnection>,
     /// What could not be probed, with the reason.
     pub not_probed: Vec<String>,

@@ -16,7 +16,8 @@ use crate::trace::routed::{RoutedAddress, routed_addresses};
 
 /// The server's port. A firewall that limits outgoing connections most likely allows HTTPS.
 const PORT: u16 = 443;
-/// How many containers of a network must fail before it counts as cut off. A rule may concern a single container.
+/// The most containers that are probed before their network counts as cut off. One is not enough, because a firewall
+/// rule may block just that container.
 const CONTAINERS_PER_NETWORK: usize = 3;
 
 /// A container, and one of its addresses.
@@ -44,7 +45,8 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Probes `clients` of one address family. Records the first connection that is not closed, or else the first one.
+    /// Probes `clients` of one address family. Records the first connection that is not dropped. If all are dropped, it
+    /// records the first of them.
     fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
         let Some((_, first_client)) = clients.first() else { return Ok(()) };
         let mut first_closed = None;
@@ -61,7 +63,8 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_closed {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // Without a default route in the container or on the host, the probed path may be one that nobody needs.
+            // If the container or the host has no default route, the network may not be meant to reach the outside.
+            // Then it counts as cut off only if a chain's policy or catch-all rule has dropped the probe.
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);

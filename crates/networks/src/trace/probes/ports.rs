@@ -15,7 +15,8 @@ use super::{Ports, ProbedConnection, Prober, inconclusive};
 use crate::default_drop::forwarded_ports;
 use crate::trace::routed::examine_output;
 
-/// The size of the sample. It is small, because a firewall's rate limit counts the probes like real connections.
+/// The maximum number of ports to probe. It is small, because a firewall's rate limit counts the probes like real
+/// connections.
 const MAX_PORTS: usize = 20;
 
 impl Prober<'_> {
@@ -33,7 +34,7 @@ impl Prober<'_> {
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
         ports.retain(|port| selection == Ports::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
-        // The sample has one port of each network first, and then one port of each container.
+        // Only the first ports are probed. So begin with one port of each network, then one port of each container.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -96,7 +97,8 @@ impl Prober<'_> {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
             Observation::Lost(cause) => return Some(cause),
         };
-        // An ingress port may choose another container than `port` names, also on another host.
+        // Accept any container as the receiver: an ingress port is load-balanced, so the probe may go to a container
+        // other than `port.target`, even on another host.
         if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|own| own == address)) {
             return examine_output(self.host, server, output);
         }

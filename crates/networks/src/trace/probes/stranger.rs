@@ -1,4 +1,5 @@
-//! The imaginary machines outside of the host, from and to which `cnm status` sends its probes.
+//! Chooses the addresses of "strangers": imaginary machines outside the host, which `cnm status` uses as the source or
+//! destination of its test packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -17,8 +18,8 @@ pub(super) const INTERNET: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0x2620, 0x4f, 0x8000, 0, 0, 0, 0, 0x213)),
 ];
 
-/// Returns the addresses to try: addresses of [`INTERNET`], or the last address of the LAN on a host without a default
-/// route. Empty if the host has no uplink for the family.
+/// Returns the addresses that stand for an outside machine: addresses of [`INTERNET`], or the last address of the LAN
+/// on a host without a default route. Empty if the host has no uplink for the family.
 pub(super) fn find_strangers(host: &Namespace, family: Family) -> Vec<IpAddr> {
     let own = host.global_addresses();
     let is_usable = |address: &IpAddr| {
