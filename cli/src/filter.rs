@@ -75,7 +75,8 @@ impl Filter {
             Self::Scope(name) => scope(network) == name || (scope(network) == "cluster" && name == "swarm"),
             Self::Label(key, value) => has_label(network, key, value.as_deref()),
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
-            // An overlay of other hosts is custom, although `is_built_in` is true for it because it has no file here.
+            // An overlay that exists only on other hosts has no configuration file here, so `is_built_in` is true for
+            // it. But a user has created it, so it counts as custom.
             Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
             // `cnm rm` refuses built-in networks. They never count as dangling, so that the filtered list can be passed
             // to that command.

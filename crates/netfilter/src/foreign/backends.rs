@@ -125,7 +125,8 @@ impl HostFirewall {
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
-                // These two lines tell `install` whether to search for chains from an earlier configuration.
+                // Remember any sign that the network's configuration has changed, such as another value of
+                // `acceptPublishedPorts`. `install` then deletes the chains that contradict the new configuration.
                 self.has_changed_setting |= has_other_setting(&accepts, &replies);
                 self.note(installed);
                 self.restore_in_other_tables(&accepts)?;

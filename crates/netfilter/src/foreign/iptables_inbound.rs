@@ -222,8 +222,10 @@ pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule 
     }
 }
 
-/// Returns the rules of a subnet's `CNM-IN-…` chain. They also accept the subnet's outgoing connections, unless
-/// `CNI-FORWARD` does that before the host's rules.
+/// Returns the rules of a subnet's `CNM-IN-…` chain, which accepts new connections to the subnet.
+///
+/// If `precedes_host_rules` is set, `CNI-FORWARD` has already accepted the subnet's outgoing packets and their
+/// responses. Otherwise, this chain accepts them, too.
 fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     let inbound = match accept.inbound {
         InboundConnections::Redirected => accept_rule(accept, Some(Match::Redirected)),

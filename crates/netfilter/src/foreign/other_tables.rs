@@ -1,5 +1,8 @@
-//! Accept rules in other programs' nftables chains that drop forwarded packets by default. For the chains of iptables,
-//! see `iptables_accept`.
+//! Maintains cnm's accept rules in other programs' nftables chains that drop forwarded packets by default. For the
+//! chains of iptables, see `iptables_accept`.
+//!
+//! A chain's *default* is its first rule that refuses every packet, or else its policy. cnm's rules belong just before
+//! the default, so that the host's explicit rules decide first.
 
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
@@ -107,8 +110,9 @@ fn read_chain(
 /// for their responses.
 pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 
-/// Returns a message for each chain whose accept rules differ, and the steps that correct them. This needs a slow dump
-/// of all chains, so normally only the first ADD in a subnet does it.
+/// Compares cnm's accept rules with the rules that `accepts` requires. Returns a message for each difference, and the
+/// steps that correct the rules. This needs a slow dump of all chains, so normally only the first ADD in a subnet does
+/// it.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
         return Ok(Default::default());
@@ -152,13 +156,13 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
     Ok((differences, [additions, deletions].concat()))
 }
 
-/// Returns the steps that create missing accept rules, move misplaced rules to just before their chain's default, and
-/// delete forbidden rules.
+/// Returns the steps that correct cnm's accept rules. The steps create missing rules and move misplaced ones. They also
+/// delete surplus rules, such as those in a table that cnm must keep out of.
 pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     plan(nft, accepts).map(|(_, steps)| steps)
 }
 
-/// Returns a message for each chain whose accept rules differ.
+/// Returns a message for each chain in which cnm's accept rules are missing, misplaced or surplus.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     plan(nft, accepts).map(|(differences, _)| differences)
 }

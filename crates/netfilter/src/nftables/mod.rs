@@ -1,9 +1,14 @@
 //! cnm's tables `inet cnm` and `bridge cnm`. `docs/reference/firewall-rules.md` describes them.
 //!
-//! Each firewall feature has a module that describes its sets, chains and rules with the types in `definition`.
-//! `required` says which of them an intent needs, and `ruleset` creates, compares and deletes them. Published ports
-//! (`ports`) and the senders of VXLAN packets (`vxlan_senders`) have more elements than ADD can look up one by one, so
-//! they plan the changes of their elements themselves. `upgrade` replaces the tables of an outdated layout.
+//! Each firewall feature has a module that describes its sets, chains and rules. These modules serve all features:
+//!
+//! - `definition` has the types for the descriptions.
+//! - `required` selects the objects that a plugin's request needs, for example a request to masquerade a subnet.
+//! - `ruleset` creates, compares and deletes these objects.
+//! - `upgrade` replaces the tables of an outdated layout.
+//!
+//! Two features update their set elements without `ruleset`: published ports (`ports`) and the senders of VXLAN packets
+//! (`vxlan_senders`). They can have so many elements that looking up each one would make ADD too slow.
 
 mod conflict;
 pub(crate) mod definition;

@@ -418,8 +418,10 @@ pub(crate) fn delete_owner_elements(
     Ok(())
 }
 
-/// Returns the shared chains among `names` that have no owner. The kernel's use count cannot show this: it includes the
-/// chain's rules, which the administrator may have changed.
+/// Returns the shared chains among `names` that no network or endpoint in `owners` needs.
+///
+/// The kernel's use count of a chain is no help here, because it also counts the rules in the chain. Their number is
+/// unknown: the administrator may have added or deleted some.
 fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
     let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()

@@ -19,13 +19,15 @@ use crate::network_file::merge;
 
 const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
 
-/// Reports a preceding file through which new pods do not get cnm's current `configuration`.
+/// Checks the file that sorts before cnm's, if there is one. Returns a problem if that file gives new pods another
+/// network, or contains an outdated copy of cnm's `configuration`.
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
     let own_file = Path::new(INSTALLED);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
-    // Until a pod has started, only the file's content shows where it leads. Multus names a network or a file.
+    // Running pods show best whether the file delegates to cnm. If none has started with this file yet, search its text
+    // for the name of cnm's network or of cnm's file: Multus may use either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     if !have_pods_got_cnm(&file, content["name"].as_str().unwrap_or_default())?.unwrap_or(mentions_cnm) {
@@ -42,8 +44,10 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
 }
 
-/// Whether a pod that the runtime has connected to the `network` in `file` has an interface in cnm's network. `None` if
-/// no running pod has started since the file was last changed.
+/// Whether any pod that was started with `file` has an interface in cnm's network. `network` is the network name in
+/// that file.
+///
+/// Only running pods that started after the file's last change count. Returns `None` if there are none.
 fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>> {
     let cache = Runtime::from_environment().cache;
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
