@@ -129,14 +129,14 @@ fn a_container_that_is_connected_while_prune_runs_is_kept() {
 }
 
 #[test]
-fn status_reports_the_first_plugin_that_is_not_ready() {
+fn status_stops_at_the_first_plugin_that_is_not_ready() {
     let host = TestHost::new();
     host.add_fake_network("1.1.0");
     let status = host.cnm_json("status net");
     assert_eq!(json!([status["network"], status["ready"], status["asked"]]), json!(["net", true, true]));
     host.set_fake_error("first", "STATUS", "pool is full");
     assert_eq!(host.cnm_error("status net"), "error: first (STATUS): pool is full\n");
-    assert_eq!(host.plugin_calls(), ["00-first-STATUS", "01-second-STATUS", "02-first-STATUS", "03-second-STATUS"]);
+    assert_eq!(host.plugin_calls(), ["00-first-STATUS", "01-second-STATUS", "02-first-STATUS"]);
     let stdin = host.plugin_stdin("00-first-STATUS");
     let expected = json!({
         "type": "first", "own": 7, "name": "net", "cniVersion": "1.1.0", "cnm.dev/all-problems": true,
