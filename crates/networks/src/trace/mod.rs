@@ -186,7 +186,7 @@ impl Ends<'_> {
         let is_here = self.is_own(address) || self.containers.with_address(address).is_some();
         if matches!(source, Source::Elsewhere { .. }) && !is_here {
             return Err(Error::config(format!("neither {from} nor {address} is on this host"))
-                .with_details("run the trace on the host of one end; if a router translates the address, use `host`"));
+                .with_details("run the trace on the host of one end; behind NAT, name `host` as the destination"));
         }
         check_unicast(address)
     }
