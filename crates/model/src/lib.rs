@@ -19,6 +19,8 @@ pub mod interface;
 mod kernel;
 mod link;
 mod owner;
+pub mod pod_admission;
+pub mod pod_policy;
 mod routing;
 mod shaping;
 mod tuning;
