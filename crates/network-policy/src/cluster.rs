@@ -1,0 +1,271 @@
+//! The input of the translation: the objects of the API, and the sandboxes of this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kube_core::{DynamicObject, ResourceExt};
+
+use crate::pod::{Labels, ObjectName, Pod, PodId};
+use crate::policy::Policy;
+
+/// The kinds of API objects on which the translation depends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// `NetworkPolicy`.
+    Policy,
+    /// `Namespace`.
+    Namespace,
+    /// `Pod`.
+    Pod,
+}
+
+/// The network namespace of a pod on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sandbox {
+    /// The pod for which the runtime has created the sandbox.
+    pub pod: PodId,
+    /// The addresses that the node routes to the sandbox. The API learns them only later.
+    pub addresses: Vec<IpAddr>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Namespace {
+    /// `None` if only objects in the namespace are known, but not the namespace itself.
+    pub(crate) labels: Option<Labels>,
+    pub(crate) policies: BTreeMap<String, Policy>,
+    pub(crate) pods: BTreeMap<String, Arc<Pod>>,
+}
+
+/// What one node knows about the cluster.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    this_node: String,
+    pub(crate) namespaces: BTreeMap<String, Namespace>,
+    /// The sandboxes by the name of their interface on the node.
+    pub(crate) sandboxes: BTreeMap<String, Sandbox>,
+    /// The pod of each address in `sandboxes`.
+    pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
+    /// For each node's gateway address, the node's own addresses.
+    pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// The pods that have an address according to the API. While an address is being reused, there can be several.
+    claims: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
+    /// Each distinct set of pod labels. Replicas share one copy, which saves most of the memory.
+    label_sets: BTreeSet<Arc<Labels>>,
+    /// The addresses whose pod, labels or node may have changed since the last translation.
+    pub(crate) changed_addresses: BTreeSet<IpAddr>,
+    /// Whether a policy, or a pod of this node, has changed since the last translation.
+    pub(crate) needs_new_filters: bool,
+    /// The addresses that pods have given up. The caller removes an address after deleting its tracked connections.
+    pub released: BTreeSet<IpAddr>,
+}
+
+impl Cluster {
+    /// Returns an empty cluster, as the node with this name sees it.
+    #[must_use]
+    pub fn new(this_node: &str) -> Self {
+        Self { this_node: this_node.to_owned(), ..Self::default() }
+    }
+
+    /// Adds or replaces an object, or deletes it if `object` is `None`.
+    pub fn set(&mut self, kind: Kind, name: &ObjectName, object: Option<&DynamicObject>) {
+        match kind {
+            Kind::Policy => self.set_policy(name, object.map(|object| Policy::parse(name, &object.data["spec"]))),
+            Kind::Namespace => self.set_namespace(&name.name, object.map(|object| object.labels().clone())),
+            Kind::Pod => self.set_pod(name, object.and_then(|object| Pod::parse(object, &self.this_node))),
+        }
+
+        let key = if kind == Kind::Namespace { &name.name } else { &name.namespace };
+        let namespace = &self.namespaces[key];
+        if namespace.labels.is_none() && namespace.policies.is_empty() && namespace.pods.is_empty() {
+            self.namespaces.remove(key);
+        }
+    }
+
+    /// Deletes all objects of a kind, except the `listed` ones.
+    pub fn retain(&mut self, kind: Kind, listed: &BTreeSet<ObjectName>) {
+        let mut deleted = Vec::new();
+        for (key, namespace) in &self.namespaces {
+            let inside = |name: &String| ObjectName { namespace: key.clone(), name: name.clone() };
+            let names: Vec<_> = match kind {
+                Kind::Policy => namespace.policies.keys().map(inside).collect(),
+                Kind::Namespace => vec![ObjectName { namespace: String::new(), name: key.clone() }],
+                Kind::Pod => namespace.pods.keys().map(inside).collect(),
+            };
+            deleted.extend(names.into_iter().filter(|name| !listed.contains(name)));
+        }
+        for name in deleted {
+            self.set(kind, &name, None);
+        }
+    }
+
+    fn set_policy(&mut self, name: &ObjectName, policy: Option<Policy>) {
+        let policies = &mut self.namespaces.entry(name.namespace.clone()).or_default().policies;
+        self.needs_new_filters |= policies.remove(&name.name) != policy;
+        if let Some(policy) = policy {
+            policies.insert(name.name.clone(), policy);
+        }
+    }
+
+    fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
+        let namespace = self.namespaces.entry(name.to_owned()).or_default();
+        if namespace.labels != labels {
+            namespace.labels = labels;
+            self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| &pod.addresses));
+            self.changed_addresses.extend(self.local_addresses.keys());
+        }
+    }
+
+    fn set_pod(&mut self, name: &ObjectName, new: Option<Pod>) {
+        let pods = &mut self.namespaces.entry(name.namespace.clone()).or_default().pods;
+        if pods.get(&name.name).map(Arc::as_ref) == new.as_ref() {
+            return;
+        }
+        let old = pods.remove(&name.name);
+
+        for pod in old.as_deref().into_iter().chain(&new) {
+            self.changed_addresses.extend(&pod.addresses);
+            if pod.is_on_this_node {
+                self.needs_new_filters = true;
+                let sandboxes = self.sandboxes.values().filter(|sandbox| sandbox.pod.name == *name);
+                self.changed_addresses.extend(sandboxes.flat_map(|sandbox| &sandbox.addresses));
+            }
+        }
+        // Pods of this node release their addresses in `set_sandboxes`.
+        let addresses = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
+        let addresses = addresses.flat_map(|pod| &pod.addresses);
+        let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
+
+        if let Some(old) = old {
+            self.forget_pod(&old);
+        }
+        if let Some(new) = new {
+            self.insert_pod(new);
+        }
+        for (address, previous) in owners {
+            if self.owner(address).is_none_or(|owner| owner.id != previous) {
+                self.released.insert(address);
+            }
+        }
+    }
+
+    fn forget_pod(&mut self, pod: &Pod) {
+        for address in &pod.addresses {
+            let claims = self.claims.entry(*address).or_default();
+            claims.retain(|other| other.id != pod.id);
+            if claims.is_empty() {
+                self.claims.remove(address);
+            }
+        }
+        // One reference belongs to this pod, and one to `label_sets`.
+        if Arc::strong_count(&pod.labels) == 2 {
+            self.label_sets.remove(&pod.labels);
+        }
+    }
+
+    fn insert_pod(&mut self, mut pod: Pod) {
+        if let Some(shared) = self.label_sets.get(&pod.labels) {
+            pod.labels = Arc::clone(shared);
+        } else {
+            self.label_sets.insert(Arc::clone(&pod.labels));
+        }
+        let pod = Arc::new(pod);
+        for address in &pod.addresses {
+            self.claims.entry(*address).or_default().push(Arc::clone(&pod));
+        }
+        let ObjectName { namespace, name } = pod.id.name.clone();
+        self.namespaces.entry(namespace).or_default().pods.insert(name, pod);
+    }
+
+    /// Replaces this node's sandboxes. The keys are the names of their interfaces on the node.
+    pub fn set_sandboxes(&mut self, sandboxes: BTreeMap<String, Sandbox>) {
+        for (link, old) in self.sandboxes.iter().filter(|(link, old)| sandboxes.get(*link) != Some(old)) {
+            self.changed_addresses.extend(&old.addresses);
+            let kept = sandboxes.get(link).map(|new| new.addresses.as_slice()).unwrap_or_default();
+            self.released.extend(old.addresses.iter().filter(|address| !kept.contains(address)));
+        }
+        self.local_addresses.clear();
+        for (link, new) in &sandboxes {
+            if self.sandboxes.get(link) != Some(new) {
+                self.changed_addresses.extend(&new.addresses);
+            }
+            self.local_addresses.extend(new.addresses.iter().map(|address| (*address, new.pod.clone())));
+        }
+        self.needs_new_filters |= self.sandboxes != sandboxes;
+        self.sandboxes = sandboxes;
+    }
+
+    /// Replaces the nodes. Each key is a node's gateway address, and its value has the node's own addresses.
+    pub fn set_gateways(&mut self, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
+        let all = self.gateways.keys().chain(gateways.keys());
+        self.changed_addresses.extend(all.filter(|gateway| self.gateways.get(gateway) != gateways.get(gateway)));
+        self.gateways = gateways;
+    }
+
+    /// Returns the value of the last [`Cluster::set_gateways`].
+    #[must_use]
+    pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
+        &self.gateways
+    }
+
+    /// Returns the pod that has an address. On this node, the sandboxes decide that, and not the API.
+    pub(crate) fn owner(&self, address: IpAddr) -> Option<&Pod> {
+        match self.local_addresses.get(&address) {
+            Some(id) => self.find_pod(id),
+            None => self.best_claim(address).filter(|pod| !pod.is_on_this_node),
+        }
+    }
+
+    /// Chooses among the pods for which the API shows an address: a running pod before a terminating one, and then the
+    /// newest.
+    fn best_claim(&self, address: IpAddr) -> Option<&Pod> {
+        let claims = self.claims.get(&address)?.iter().map(Arc::as_ref);
+        claims.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
+    }
+
+    pub(crate) fn find_pod(&self, id: &PodId) -> Option<&Pod> {
+        let pod = self.namespaces.get(&id.name.namespace)?.pods.get(&id.name.name)?;
+        (pod.is_on_this_node && (id.uid.is_empty() || id.uid == pod.id.uid)).then_some(pod)
+    }
+
+    /// Returns the pod of this node for which the API shows an address.
+    #[must_use]
+    pub fn local_pod_with(&self, address: IpAddr) -> Option<&PodId> {
+        self.best_claim(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
+    }
+
+    /// Returns the sandbox behind an interface of this node.
+    #[must_use]
+    pub fn sandbox(&self, link: &str) -> Option<&Sandbox> {
+        self.sandboxes.get(link)
+    }
+
+    /// Whether the API has reported this pod, and has assigned it to this node.
+    #[must_use]
+    pub fn has_pod(&self, id: &PodId) -> bool {
+        self.find_pod(id).is_some()
+    }
+
+    /// Whether a pod has got one of the [`released`](Self::released) addresses since the last translation.
+    #[must_use]
+    pub fn has_reused_address(&self) -> bool {
+        let mut candidates = self.changed_addresses.intersection(&self.released);
+        candidates.any(|address| self.local_addresses.contains_key(address) || self.owner(*address).is_some())
+    }
+
+    /// Returns the namespaces that have a policy.
+    pub fn namespaces_with_policies(&self) -> impl Iterator<Item = &String> {
+        self.namespaces.iter().filter(|(_, namespace)| !namespace.policies.is_empty()).map(|(name, _)| name)
+    }
+
+    /// Returns the number of policies.
+    #[must_use]
+    pub fn policy_count(&self) -> usize {
+        self.namespaces.values().map(|namespace| namespace.policies.len()).sum()
+    }
+
+    /// Returns a message for each part of a policy that cannot be understood.
+    pub fn policy_errors(&self) -> impl Iterator<Item = &String> {
+        self.namespaces.values().flat_map(|namespace| namespace.policies.values()).flat_map(|policy| &policy.errors)
+    }
+}

@@ -1,0 +1,106 @@
+//! The few fields of a Pod object that policies need.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kube_core::{DynamicObject, ResourceExt};
+use model::Protocol;
+use serde_json::Value;
+
+/// The runtime knows a static pod by the UID in this annotation, and not by the UID of its object in the API.
+const STATIC_POD_UID: &str = "kubernetes.io/config.mirror";
+
+pub(crate) type Labels = BTreeMap<String, String>;
+
+/// The namespace and the name of an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ObjectName {
+    /// Empty for a Namespace object.
+    pub namespace: String,
+    /// The name within the namespace.
+    pub name: String,
+}
+
+impl ObjectName {
+    /// Returns the name of an object.
+    #[must_use]
+    pub fn of(object: &DynamicObject) -> Self {
+        Self { namespace: object.namespace().unwrap_or_default(), name: object.name_any() }
+    }
+}
+
+/// Identifies a pod. The name alone does not, because a StatefulSet reuses its names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodId {
+    /// The pod's namespace and name.
+    pub name: ObjectName,
+    /// The pod's UID. Empty if an old runtime has not passed it.
+    pub uid: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Pod {
+    pub(crate) id: PodId,
+    pub(crate) labels: Arc<Labels>,
+    pub(crate) addresses: Box<[IpAddr]>,
+    pub(crate) named_ports: Box<[(PortName, u16)]>,
+    pub(crate) is_on_this_node: bool,
+    pub(crate) is_terminating: bool,
+    /// The creation time, in seconds since 1970.
+    pub(crate) created_at: i64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PortName {
+    pub(crate) protocol: Protocol,
+    pub(crate) name: String,
+}
+
+impl Pod {
+    /// Returns `None` for a pod that policies never select: one in the host's network, or one that has ended. The API
+    /// still shows the address of an ended pod, although another pod may have it by now.
+    pub(crate) fn parse(object: &DynamicObject, this_node: &str) -> Option<Self> {
+        let spec = &object.data["spec"];
+        let status = &object.data["status"];
+        if spec["hostNetwork"] == true || status["phase"] == "Succeeded" || status["phase"] == "Failed" {
+            return None;
+        }
+
+        let sidecars = items(&spec["initContainers"]).filter(|container| container["restartPolicy"] == "Always");
+        let ports = items(&spec["containers"]).chain(sidecars).flat_map(|container| items(&container["ports"]));
+        let uid = object.annotations().get(STATIC_POD_UID).cloned().or(object.uid()).unwrap_or_default();
+        Some(Self {
+            id: PodId { name: ObjectName::of(object), uid },
+            labels: Arc::new(object.labels().clone()),
+            addresses: items(&status["podIPs"]).filter_map(|entry| entry["ip"].as_str()?.parse().ok()).collect(),
+            named_ports: ports.filter_map(parse_named_port).collect(),
+            is_on_this_node: spec["nodeName"] == this_node,
+            is_terminating: object.metadata.deletion_timestamp.is_some(),
+            created_at: object.creation_timestamp().map_or(0, |time| time.0.as_second()),
+        })
+    }
+}
+
+fn parse_named_port(port: &Value) -> Option<(PortName, u16)> {
+    let name = PortName { protocol: parse_protocol(&port["protocol"])?, name: port["name"].as_str()?.to_owned() };
+    Some((name, parse_port(&port["containerPort"])?))
+}
+
+pub(crate) fn parse_port(number: &Value) -> Option<u16> {
+    number.as_u64()?.try_into().ok()
+}
+
+pub(crate) fn parse_protocol(name: &Value) -> Option<Protocol> {
+    match name.as_str() {
+        None | Some("TCP") => Some(Protocol::Tcp),
+        Some("UDP") => Some(Protocol::Udp),
+        Some("SCTP") => Some(Protocol::Sctp),
+        Some(_) => None,
+    }
+}
+
+/// Iterates over a JSON list. A missing list is empty.
+pub(crate) fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
+}

@@ -1,0 +1,189 @@
+//! Translates one NetworkPolicy into permits. The result does not depend on any pod.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context, ensure};
+use ipnet::IpNet;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube_core::Selector;
+use model::pod_policy::{Condition, Direction, Permit};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::group::{Group, PodSelector};
+use crate::pod::{ObjectName, PortName, items, parse_port, parse_protocol};
+use crate::ranges;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Policy {
+    /// `NAMESPACE/NAME`.
+    pub(crate) title: String,
+    /// The pods to which the policy applies.
+    pub(crate) subjects: PodSelector,
+    /// What the policy allows, for each direction in which it isolates its pods.
+    pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
+    /// The groups to which the permits refer.
+    pub(crate) groups: BTreeMap<Condition, Group>,
+    /// A message for each part that cannot be understood. Such a part allows nothing.
+    pub(crate) errors: Vec<String>,
+}
+
+/// One kind of peer in the `from` or `to` of a rule.
+enum Peer {
+    Any,
+    Ranges(Vec<(IpAddr, IpAddr)>),
+    Group(Group),
+}
+
+/// One kind of port in the `ports` of a rule.
+enum Ports {
+    Any,
+    Numbered(Condition),
+    Named(PortName),
+}
+
+impl Policy {
+    pub(crate) fn parse(name: &ObjectName, spec: &Value) -> Self {
+        let mut policy = Self { title: format!("{}/{}", name.namespace, name.name), ..Self::default() };
+        policy.subjects.namespace = Some(name.namespace.clone());
+        policy.permits = directions(spec).into_iter().map(|direction| (direction, Vec::new())).collect();
+        match parse_selector(&spec["podSelector"]) {
+            Ok(selector) => policy.subjects.pod_labels = selector,
+            Err(error) => {
+                policy.errors.push(format!("NetworkPolicy {} isolates its whole namespace: {error}", policy.title));
+                return policy;
+            }
+        }
+
+        for direction in directions(spec) {
+            for (index, rule) in items(&spec[direction.to_string()]).enumerate() {
+                let origin = format!("{direction} rule {} of NetworkPolicy {}", index + 1, policy.title);
+                if let Err(error) = policy.add_rule(direction, rule, &origin) {
+                    policy.errors.push(format!("{origin} allows nothing: {error}"));
+                }
+            }
+        }
+        policy
+    }
+
+    /// Adds a permit for each combination of the rule's peers and ports.
+    fn add_rule(&mut self, direction: Direction, rule: &Value, origin: &str) -> anyhow::Result<()> {
+        let all_ports = parse_ports(&rule["ports"])?;
+        for peer in self.parse_peers(direction, rule)? {
+            for ports in &all_ports {
+                let mut conditions = Vec::new();
+                match &peer {
+                    Peer::Any => {}
+                    Peer::Ranges(ranges) => conditions.push(Condition::AddressRanges(ranges.clone())),
+                    Peer::Group(group) => conditions.push(self.add_group(group.clone())),
+                }
+                match ports {
+                    Ports::Any => {}
+                    Ports::Numbered(condition) => conditions.push(condition.clone()),
+                    Ports::Named(name) => {
+                        // In both directions, the connection's server defines what a port's name means.
+                        let servers = match (direction, &peer) {
+                            (Direction::Ingress, _) => self.subjects.clone(),
+                            (Direction::Egress, Peer::Group(Group::Pods(selector))) => selector.clone(),
+                            (Direction::Egress, _) => PodSelector::default(),
+                        };
+                        conditions.push(self.add_group(Group::NamedPort(servers, name.clone())));
+                    }
+                }
+                self.permits.entry(direction).or_default().push(Permit { origin: origin.to_owned(), conditions });
+            }
+        }
+        Ok(())
+    }
+
+    fn add_group(&mut self, group: Group) -> Condition {
+        let condition = group.condition();
+        self.groups.insert(condition.clone(), group);
+        condition
+    }
+
+    fn parse_peers(&self, direction: Direction, rule: &Value) -> anyhow::Result<Vec<Peer>> {
+        let entries = items(&rule[if direction == Direction::Ingress { "from" } else { "to" }]);
+        if entries.len() == 0 {
+            return Ok(vec![Peer::Any]);
+        }
+
+        let mut peers = Vec::new();
+        let mut blocks = Vec::new();
+        for entry in entries {
+            if entry["ipBlock"].is_object() {
+                let exceptions: anyhow::Result<Vec<_>> = items(&entry["ipBlock"]["except"]).map(parse_subnet).collect();
+                blocks.extend(ranges::subtract(parse_subnet(&entry["ipBlock"]["cidr"])?, &exceptions?));
+                continue;
+            }
+            let selects_namespaces = entry["namespaceSelector"].is_object();
+            ensure!(selects_namespaces || entry["podSelector"].is_object(), "{entry} is an unknown kind of peer");
+            peers.push(Peer::Group(Group::Pods(PodSelector {
+                namespace: if selects_namespaces { None } else { self.subjects.namespace.clone() },
+                namespace_labels: parse_selector(&entry["namespaceSelector"])?,
+                pod_labels: parse_selector(&entry["podSelector"])?,
+            })));
+        }
+
+        if !blocks.is_empty() {
+            let blocks = ranges::merge(blocks);
+            peers.push(Peer::Ranges(blocks.clone()));
+            if direction == Direction::Ingress {
+                peers.push(Peer::Group(Group::Gateways(blocks)));
+            }
+        }
+        Ok(peers)
+    }
+}
+
+/// Returns the directions in which a policy isolates its pods.
+fn directions(spec: &Value) -> Vec<Direction> {
+    let types = items(&spec["policyTypes"]).as_slice();
+    let mut directions = Vec::new();
+    if types.is_empty() || types.contains(&"Ingress".into()) {
+        directions.push(Direction::Ingress);
+    }
+    let implies_egress = types.is_empty() && items(&spec["egress"]).len() > 0;
+    if implies_egress || types.contains(&"Egress".into()) {
+        directions.push(Direction::Egress);
+    }
+    directions
+}
+
+fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
+    if items(list).len() == 0 {
+        return Ok(vec![Ports::Any]);
+    }
+
+    let mut ports = Vec::new();
+    let mut numbered = Vec::new();
+    for entry in items(list) {
+        let protocol =
+            parse_protocol(&entry["protocol"]).with_context(|| format!("{entry} has an unknown protocol"))?;
+        match &entry["port"] {
+            Value::Null => numbered.push(((protocol, 0), (protocol, u16::MAX))),
+            Value::String(name) => ports.push(Ports::Named(PortName { protocol, name: name.clone() })),
+            number => {
+                let first = parse_port(number).with_context(|| format!("{number} is not a port"))?;
+                let last = parse_port(&entry["endPort"]).unwrap_or(first);
+                ensure!(first <= last, "endPort {last} is lower than port {first}");
+                numbered.push(((protocol, first), (protocol, last)));
+            }
+        }
+    }
+    if !numbered.is_empty() {
+        let merged = ranges::merge(numbered).into_iter().map(|((protocol, first), (_, last))| (protocol, first, last));
+        ports.push(Ports::Numbered(Condition::PortRanges(merged.collect())));
+    }
+    Ok(ports)
+}
+
+fn parse_subnet(text: &Value) -> anyhow::Result<IpNet> {
+    text.as_str().and_then(|text| text.parse().ok()).with_context(|| format!("{text} is not a subnet"))
+}
+
+/// Parses a label selector. A missing selector matches everything.
+fn parse_selector(selector: &Value) -> anyhow::Result<Selector> {
+    Ok(Option::<LabelSelector>::deserialize(selector)?.unwrap_or_default().try_into()?)
+}

@@ -1,0 +1,164 @@
+//! Computes the filters of this node's pods, and the members of the groups that these filters use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kube_core::SelectorExt;
+use model::pod_policy::{Changes, Condition, Direction, Filter, Member, Ruleset};
+
+use crate::cluster::Cluster;
+use crate::group::{Group, PodSelector};
+use crate::pod::{Labels, Pod};
+use crate::policy::Policy;
+
+/// Keeps the ruleset of one [`Cluster`] up to date.
+#[derive(Debug, Default)]
+pub struct Translator {
+    ruleset: Ruleset,
+    /// The definition of each key of `ruleset.members`.
+    groups: BTreeMap<Condition, Group>,
+}
+
+impl Translator {
+    /// Translates a cluster from scratch.
+    #[must_use]
+    pub fn new(cluster: &Cluster) -> Self {
+        let mut translator = Self::default();
+        translator.update_filters(cluster);
+        translator
+    }
+
+    /// Returns the result of the translation.
+    #[must_use]
+    pub const fn ruleset(&self) -> &Ruleset {
+        &self.ruleset
+    }
+
+    /// Gives the same ruleset as [`Translator::new`], but looks only at what has changed since the previous call.
+    pub fn update(&mut self, cluster: &mut Cluster) -> Changes {
+        let mut changes = Changes::default();
+        for address in take(&mut cluster.changed_addresses) {
+            self.update_address(&Candidate::new(cluster, address), &mut changes);
+        }
+        if take(&mut cluster.needs_new_filters) {
+            let previous = take(&mut self.ruleset.filters);
+            self.update_filters(cluster);
+            changes.has_other_filters = previous != self.ruleset.filters;
+        }
+        changes
+    }
+
+    fn update_address(&mut self, candidate: &Candidate<'_>, changes: &mut Changes) {
+        let all_ports = (candidate.address, 0)..=(candidate.address, u16::MAX);
+        for (group, (condition, members)) in self.groups.values().zip(&mut self.ruleset.members) {
+            let wanted = candidate.members_in(group);
+            let outdated = members.range(all_ports.clone()).filter(|member| !wanted.contains(member));
+            for member in Vec::from_iter(outdated.copied()) {
+                members.remove(&member);
+                changes.removed.push((condition.clone(), member));
+            }
+            for member in wanted {
+                if members.insert(member) {
+                    changes.added.push((condition.clone(), member));
+                }
+            }
+        }
+    }
+
+    /// Fills the empty `ruleset.filters`, and finds the members of the groups that are new.
+    fn update_filters(&mut self, cluster: &Cluster) {
+        self.groups.clear();
+        // Pods that are selected by the same policies share a filter.
+        let mut shared: BTreeMap<_, (Vec<&Policy>, BTreeSet<String>)> = BTreeMap::new();
+        for (link, sandbox) in &cluster.sandboxes {
+            let Some(namespace) = cluster.namespaces.get(&sandbox.pod.name.namespace) else { continue };
+            let pod = cluster.find_pod(&sandbox.pod);
+            for direction in Direction::BOTH {
+                let mut policies = Vec::from_iter(namespace.policies.values());
+                policies.retain(|policy| policy.permits.contains_key(&direction));
+                // Without the pod's labels, any of these policies may select it. It gets a filter that allows nothing.
+                let is_closed = pod.is_none() && !policies.is_empty();
+                policies.retain(|policy| pod.is_some_and(|pod| policy.subjects.pod_labels.matches(&pod.labels)));
+                if is_closed || !policies.is_empty() {
+                    let titles = Vec::from_iter(policies.iter().map(|policy| policy.title.clone()));
+                    let (_, links) = shared.entry((direction, titles)).or_insert((policies, BTreeSet::new()));
+                    links.insert(link.clone());
+                }
+            }
+        }
+
+        for ((direction, titles), (policies, links)) in shared {
+            let mut permits = Vec::new();
+            for policy in policies {
+                permits.extend_from_slice(&policy.permits[&direction]);
+                self.groups.extend(policy.groups.clone());
+            }
+            self.ruleset.filters.insert(Arc::new(Filter { direction, policies: titles, permits }), links);
+        }
+
+        self.ruleset.members.retain(|condition, _| self.groups.contains_key(condition));
+        for (condition, group) in &self.groups {
+            self.ruleset.members.entry(condition.clone()).or_insert_with(|| find_members(cluster, group));
+        }
+    }
+}
+
+fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
+    let mut addresses: Vec<IpAddr> = Vec::new();
+    match group {
+        Group::Gateways(_) => addresses.extend(cluster.gateways.keys()),
+        Group::Pods(selector) | Group::NamedPort(selector, _) => {
+            addresses.extend(cluster.local_addresses.keys());
+            for (name, namespace) in &cluster.namespaces {
+                if selector.matches_namespace(name, namespace.labels.as_ref()) {
+                    let pods = namespace.pods.values().filter(|pod| selector.pod_labels.matches(&pod.labels));
+                    addresses.extend(pods.flat_map(|pod| &pod.addresses));
+                }
+            }
+        }
+    }
+    addresses.into_iter().flat_map(|address| Candidate::new(cluster, address).members_in(group)).collect()
+}
+
+/// An address, with everything that decides to which groups it belongs.
+struct Candidate<'a> {
+    address: IpAddr,
+    pod: Option<&'a Pod>,
+    namespace_labels: Option<&'a Labels>,
+    /// If the address is a node's gateway address: the node's own addresses.
+    node_addresses: &'a [IpAddr],
+}
+
+impl<'a> Candidate<'a> {
+    fn new(cluster: &'a Cluster, address: IpAddr) -> Self {
+        let pod = cluster.owner(address);
+        let namespace_labels = pod.and_then(|pod| cluster.namespaces.get(&pod.id.name.namespace)?.labels.as_ref());
+        let node_addresses = cluster.gateways.get(&address).map(Vec::as_slice).unwrap_or_default();
+        Self { address, pod, namespace_labels, node_addresses }
+    }
+
+    /// Returns the members of `group` that have this address.
+    fn members_in(&self, group: &Group) -> Vec<Member> {
+        let is_member = match group {
+            Group::Pods(selector) => self.selected_pod(selector).is_some(),
+            Group::Gateways(ranges) => {
+                let is_in_ranges = |address| ranges.iter().any(|(first, last)| first <= address && address <= last);
+                self.node_addresses.iter().any(is_in_ranges)
+            }
+            Group::NamedPort(selector, wanted) => {
+                let ports = self.selected_pod(selector).into_iter().flat_map(|pod| &pod.named_ports);
+                return ports.filter(|(name, _)| name == wanted).map(|(_, port)| (self.address, *port)).collect();
+            }
+        };
+        if is_member { vec![(self.address, 0)] } else { Vec::new() }
+    }
+
+    fn selected_pod(&self, selector: &PodSelector) -> Option<&'a Pod> {
+        self.pod.filter(|pod| {
+            selector.matches_namespace(&pod.id.name.namespace, self.namespace_labels)
+                && selector.pod_labels.matches(&pod.labels)
+        })
+    }
+}
