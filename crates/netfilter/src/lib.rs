@@ -15,6 +15,7 @@ mod monitor;
 mod nftables;
 mod notifications;
 pub mod pod_table;
+pub mod policy_table;
 mod redirection;
 mod sandbox_monitor;
 mod socket;

@@ -60,6 +60,8 @@ const DELETIONS_PER_SEND: usize = 64;
 /// One tracked connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Flow {
+    /// The source of the first packet.
+    from: IpAddr,
     /// The address to which the first packet was sent.
     pub(crate) to: IpAddr,
     /// The source of the reply packets: `to` without DNAT, or else the endpoint to which the connection is redirected.
@@ -131,6 +133,17 @@ impl Conntrack {
         }
     }
 
+    /// Deletes all TCP, UDP and SCTP connections whose client or server has one of these addresses.
+    pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
+        let wanted = |flow: &Flow| addresses.contains(&flow.from) || addresses.contains(&flow.reply_source.0);
+        let of_all_families = |batch: &mut Batch| {
+            batch.message(GET, flags::DUMP, &[0; HEADER]);
+        };
+        let each = |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(read(&message).filter(wanted));
+        let flows = self.socket.dump(of_all_families, each);
+        self.delete(&flows.map_err(|refusal| refused("list the tracked connections", refusal))?)
+    }
+
     /// Deletes connections. Ignores connections that have ended meanwhile.
     pub(crate) fn delete(&mut self, flows: &[Flow]) -> Result<(), KernelError> {
         let io = |error: &io::Error| KernelError::io("delete connections", error);
@@ -166,6 +179,7 @@ fn read(message: &Message<'_>) -> Option<Flow> {
     let original = Tuple::parse(tuple)?;
     let reply = Tuple::parse(attributes.find(REPLY)?)?;
     Some(Flow {
+        from: original.source.ip(),
         to: original.destination.ip(),
         reply_source: (reply.source.ip(), reply.source.port()),
         has_reply: attributes.find(STATUS).map_or(0, be32) & SEEN_REPLY != 0,

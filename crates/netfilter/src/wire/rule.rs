@@ -165,6 +165,12 @@ impl Rule {
         self.has(Selector::CT_STATE, ESTABLISHED_RELATED.to_ne_bytes().to_vec())
     }
 
+    /// `ct state new`.
+    pub(crate) fn new_connection(self) -> Self {
+        const NEW: u32 = 8;
+        self.has(Selector::CT_STATE, NEW.to_ne_bytes().to_vec())
+    }
+
     /// `ct state invalid`.
     pub(crate) fn invalid(self) -> Self {
         const INVALID: u32 = 1;
@@ -216,6 +222,11 @@ impl Rule {
     /// `fib daddr type local`: the destination is an address of the host.
     pub(crate) fn daddr_local(self) -> Self {
         self.address_type(DADDR, Operator::Equal)
+    }
+
+    /// `fib saddr type local`.
+    pub(crate) fn saddr_local(self) -> Self {
+        self.address_type(SADDR, Operator::Equal)
     }
 
     /// `fib saddr type != local`.

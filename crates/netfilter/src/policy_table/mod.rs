@@ -1,0 +1,248 @@
+//! Maintains the table `inet cnm-policy`, which enforces Kubernetes NetworkPolicies on one node.
+//!
+//! A filter's chain is never edited. New chains and sets are first built where no packet reaches them. One transaction
+//! then makes the whole change, by switching the pods to these chains. What is unused afterwards is deleted last. A new
+//! process takes over the table of its predecessor in the same way, so the pods are filtered at every moment.
+
+mod filter;
+mod layout;
+mod sets;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use model::KernelError;
+use model::pod_policy::{Changes, Condition, Filter, Ruleset};
+
+pub use self::filter::Decision;
+use self::layout::{LINK_SETS, REFUSE, TABLE};
+use self::sets::ConditionSets;
+use crate::nftables::definition::Chain;
+use crate::wire::attributes::NFTA_COUNTER_PACKETS;
+use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
+
+/// The name of the table.
+pub const NAME: &str = TABLE.name;
+/// How many steps of the preparation share a transaction. The limit bounds the memory for sets of many pods.
+const STEPS_PER_PREPARATION: usize = 4096;
+
+/// The table `inet cnm-policy`, in the network namespace of the thread that opened it.
+#[derive(Debug)]
+pub struct PolicyTable {
+    nft: Nft,
+    fixed_chains: [Chain; 4],
+    /// `None` if the table's content is unknown, so that the next [`PolicyTable::apply`] writes everything.
+    written: Option<Written>,
+}
+
+/// The objects that this process has created.
+#[derive(Debug, Default)]
+struct Written {
+    /// The kernel's handle of the table. A table that was restored from a saved ruleset has another handle.
+    table: Option<Reply>,
+    sets: BTreeMap<Condition, ConditionSets>,
+    /// The number in the name of each filter's chain.
+    chains: BTreeMap<Arc<Filter>, u32>,
+}
+
+impl PolicyTable {
+    /// Opens a socket, without creating the table. `link_group` is the link group of the pods' interfaces on the node.
+    pub fn open(link_group: u32) -> Result<Self, KernelError> {
+        Ok(Self { nft: Nft::open(&[])?.0, fixed_chains: layout::fixed_chains(link_group), written: None })
+    }
+
+    /// Makes the kernel enforce `ruleset`. `changes` is its difference from the ruleset of the previous call.
+    pub fn apply(&mut self, ruleset: &Ruleset, changes: &Changes) -> Result<(), KernelError> {
+        let written = match self.written.take() {
+            Some(mut written) => {
+                let mut steps = Vec::new();
+                let element = |(condition, member): &(Condition, _)| written.sets[condition].element(*member);
+                steps.extend(changes.removed.iter().map(element).map(Step::DeleteElement));
+                steps.extend(changes.added.iter().map(element).map(Step::AddElement));
+                if changes.has_other_filters {
+                    self.replace_filters(&mut written, ruleset, steps)?;
+                } else {
+                    self.commit(&steps)?;
+                }
+                written
+            }
+            None => {
+                self.write_fixed_parts()?;
+                let mut written = Written { table: Some(self.look_up_table()?), ..Written::default() };
+                self.replace_filters(&mut written, ruleset, Vec::new())?;
+                written
+            }
+        };
+        self.written = Some(written);
+        Ok(())
+    }
+
+    fn commit(&mut self, steps: &[Step]) -> Result<(), KernelError> {
+        if steps.is_empty() { Ok(()) } else { self.nft.commit(steps) }
+    }
+
+    fn look_up_table(&mut self) -> Result<Reply, KernelError> {
+        Ok(self.nft.ask(&[Request::Table(TABLE)])?.replies.remove(0))
+    }
+
+    fn write_fixed_parts(&mut self) -> Result<(), KernelError> {
+        let existing = self.nft.chains(Some(TABLE))?;
+        let mut steps = vec![Step::AddTable(TABLE, "the NetworkPolicies of Kubernetes; made by cnm")];
+        steps.extend(LINK_SETS.map(Step::AddSet));
+        for chain in &self.fixed_chains {
+            if existing.iter().any(|other| other.name == chain.name) {
+                steps.push(Step::FlushChain(TABLE, chain.name.clone()));
+                steps.extend(chain.add_rules());
+            } else {
+                steps.extend(chain.create());
+            }
+        }
+        self.commit(&steps)
+    }
+
+    /// Gives each pod its filter in `ruleset`, in one transaction with `steps`.
+    fn replace_filters(
+        &mut self,
+        written: &mut Written,
+        ruleset: &Ruleset,
+        mut steps: Vec<Step>,
+    ) -> Result<(), KernelError> {
+        let old_chains = numbered(self.nft.chains(Some(TABLE))?.iter().map(|chain| chain.name.clone()));
+        let old_sets = numbered(self.nft.sets(TABLE)?.into_iter().map(|(name, _)| name));
+        let mut taken = written.numbers();
+        taken.extend(old_chains.iter().chain(&old_sets).map(|(_, number)| *number));
+        self.prepare(written, ruleset, &taken)?;
+
+        steps.extend(self.plan_links(written, ruleset)?);
+        self.commit(&steps)?;
+
+        let used = written.numbers();
+        let unused = |(name, number)| (!used.contains(&number)).then_some(name);
+        let mut deletions = Vec::new();
+        deletions.extend(old_chains.into_iter().filter_map(unused).map(|name| Step::DeleteChain(TABLE, name)));
+        deletions.extend(old_sets.into_iter().filter_map(unused).map(|name| Step::DeleteSet(TABLE, name)));
+        self.commit(&deletions)
+    }
+
+    /// Creates the missing sets and chains of `ruleset`, with numbers that are not `taken`. Afterwards, `written` lists
+    /// exactly the objects of `ruleset`.
+    fn prepare(&mut self, written: &mut Written, ruleset: &Ruleset, taken: &BTreeSet<u32>) -> Result<(), KernelError> {
+        let mut free_numbers = (1..).filter(|number| !taken.contains(number));
+        let mut conditions = sets::conditions(ruleset);
+        written.sets.retain(|condition, _| conditions.remove(condition));
+        written.chains.retain(|filter, _| ruleset.filters.contains_key(filter));
+
+        let mut steps = Vec::new();
+        let mut push = |step| {
+            steps.push(step);
+            if steps.len() < STEPS_PER_PREPARATION { Ok(()) } else { self.commit(&std::mem::take(&mut steps)) }
+        };
+        for (condition, number) in conditions.into_iter().zip(&mut free_numbers) {
+            let sets = ConditionSets::new(condition, number);
+            sets.all().iter().copied().map(Step::AddSet).try_for_each(&mut push)?;
+            sets.elements(condition, ruleset).map(Step::AddElement).try_for_each(&mut push)?;
+            written.sets.insert(condition.clone(), sets);
+        }
+        let new_filters = Vec::from_iter(ruleset.filters.keys().filter(|filter| !written.chains.contains_key(*filter)));
+        for (filter, number) in new_filters.into_iter().zip(free_numbers) {
+            filter::chain(filter, number, &written.sets).create().try_for_each(&mut push)?;
+            written.chains.insert(Arc::clone(filter), number);
+        }
+        self.commit(&steps)
+    }
+
+    /// Returns the steps after which the kernel's maps lead each isolated pod to its chain.
+    fn plan_links(&mut self, written: &Written, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
+        let key = |element: &Element| (element.set.name, element.key.clone());
+        let mut missing = BTreeMap::new();
+        for (filter, links) in &ruleset.filters {
+            let chain = filter::chain_name(filter, written.chains[filter]);
+            let elements = links.iter().flat_map(|link| layout::link_elements(filter.direction, link, &chain));
+            missing.extend(elements.map(|element| (key(&element), element)));
+        }
+
+        let mut steps = Vec::new();
+        for existing in self.nft.elements(&LINK_SETS)? {
+            if missing.get(&key(&existing)) == Some(&existing) {
+                missing.remove(&key(&existing));
+            } else {
+                steps.push(Step::DeleteElement(existing));
+            }
+        }
+        steps.extend(missing.into_values().map(Step::AddElement));
+        Ok(steps)
+    }
+
+    /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
+    /// [`PolicyTable::apply`] writes everything.
+    pub fn check_quickly(&mut self) -> Result<(), KernelError> {
+        let Some(written) = self.written.take() else { return Ok(()) };
+        for chain in &self.fixed_chains {
+            if !has_rules(&mut self.nft, chain)? {
+                return Ok(());
+            }
+        }
+        if written.table == Some(self.look_up_table()?) {
+            self.written = Some(written);
+        }
+        Ok(())
+    }
+
+    /// Compares the pods' chains and all elements with `ruleset`, which must be the last one that was applied. If they
+    /// differ, the next [`PolicyTable::apply`] writes everything.
+    pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<(), KernelError> {
+        let Some(written) = self.written.take() else { return Ok(()) };
+        for (filter, number) in &written.chains {
+            if !has_rules(&mut self.nft, &filter::chain(filter, *number, &written.sets))? {
+                return Ok(());
+            }
+        }
+        for (condition, sets) in &written.sets {
+            let mut existing = BTreeSet::from_iter(self.nft.elements(sets.all())?.into_iter().map(|one| one.key));
+            let has_all = sets.elements(condition, ruleset).all(|element| existing.remove(&element.key));
+            if !has_all || !existing.is_empty() {
+                return Ok(());
+            }
+        }
+        if self.plan_links(&written, ruleset)?.is_empty() {
+            self.written = Some(written);
+        }
+        Ok(())
+    }
+
+    /// Returns how many first packets of connections were refused since the whole table was last written.
+    pub fn refused_count(&mut self) -> Result<u64, KernelError> {
+        let counts = self.nft.list_rules(TABLE, Some(REFUSE), |rule| {
+            let (_, counter) = expressions(rule).find(|(name, _)| name == b"counter\0")?;
+            Some(u64::from_be_bytes(counter.find(NFTA_COUNTER_PACKETS)?.try_into().ok()?))
+        })?;
+        Ok(counts.into_iter().sum())
+    }
+
+    /// Deletes the table if it exists.
+    pub fn delete(&mut self) -> Result<(), KernelError> {
+        self.written = None;
+        if self.look_up_table()?.exists() { self.commit(&[Step::DeleteTable(TABLE)]) } else { Ok(()) }
+    }
+}
+
+impl Written {
+    fn numbers(&self) -> BTreeSet<u32> {
+        self.sets.values().map(|sets| sets.number).chain(self.chains.values().copied()).collect()
+    }
+}
+
+/// Returns the names that end with a number, like `ingress_7`, each with its number.
+fn numbered(names: impl Iterator<Item = String>) -> Vec<(String, u32)> {
+    let with_number = |name: String| {
+        let number = name.rsplit_once('_')?.1.parse().ok()?;
+        Some((name, number))
+    };
+    names.filter_map(with_number).collect()
+}
+
+/// Whether the kernel has exactly the rules of `chain`, judged by their comments.
+fn has_rules(nft: &mut Nft, chain: &Chain) -> Result<bool, KernelError> {
+    let existing = nft.rules(TABLE, &chain.name)?;
+    Ok(existing.iter().map(|rule| &rule.comment).eq(chain.rules.iter().map(|rule| &rule.comment)))
+}

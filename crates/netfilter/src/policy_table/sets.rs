@@ -1,0 +1,107 @@
+//! The nftables sets that implement a [`Condition`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+
+use model::pod_policy::{Condition, Direction, Member, Ruleset};
+use model::{Family, Protocol};
+
+use super::layout::TABLE;
+use crate::nftables::definition::set;
+use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
+use crate::wire::{Element, Key, Rule, Selector, Set};
+
+/// The sets of one condition: one for each address family, or a single set of ports.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConditionSets {
+    /// The number at the end of the sets' names.
+    pub(super) number: u32,
+    by_family: [&'static Set; 2],
+}
+
+impl ConditionSets {
+    pub(super) fn new(condition: &Condition, number: u32) -> Self {
+        let by_family = Family::BOTH.map(|family| {
+            let (prefix, key): (_, &'static [DataType]) = match (condition, family) {
+                (Condition::Peers(_), Family::V4) => ("peers4", &[Ipv4]),
+                (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
+                (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
+                (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
+                // The module `wire` writes ranges only for keys of several parts, so all protocols are a second part.
+                (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4, DataType::Protocol]),
+                (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6, DataType::Protocol]),
+                (Condition::PortRanges(_), _) => ("ports", &[DataType::Protocol, Port]),
+            };
+            let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(_));
+            intern(format!("{prefix}_{number}"), |name| Set { table: TABLE, intervals, ..set(name, key) })
+        });
+        Self { number, by_family }
+    }
+
+    pub(super) fn all(&self) -> &[&'static Set] {
+        if self.by_family[0] == self.by_family[1] { &self.by_family[..1] } else { &self.by_family }
+    }
+
+    fn set_for(self, address: IpAddr) -> &'static Set {
+        self.by_family[Family::of(address) as usize]
+    }
+
+    pub(super) fn element(self, (address, port): Member) -> Element {
+        let set = self.set_for(address);
+        let key = Key::default().address(address);
+        Element::new(set, if set.key.contains(&Port) { key.bytes(&port.to_be_bytes()) } else { key })
+    }
+
+    /// Returns all elements that the sets must have.
+    pub(super) fn elements<'a>(
+        self,
+        condition: &'a Condition,
+        ruleset: &'a Ruleset,
+    ) -> Box<dyn Iterator<Item = Element> + 'a> {
+        let range = |set, first: Key, last: Key| Element { end: Some(last.done()), ..Element::new(set, first) };
+        match condition {
+            Condition::Peers(_) | Condition::NamedPort(..) => {
+                Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))
+            }
+            Condition::AddressRanges(ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
+                let key = |address, protocol| Key::default().address(address).bytes(&[protocol]);
+                range(self.set_for(first), key(first, 0), key(last, u8::MAX))
+            })),
+            Condition::PortRanges(ranges) => Box::new(ranges.iter().map(move |&(protocol, first, last)| {
+                range(self.by_family[0], port_key(protocol, first), port_key(protocol, last))
+            })),
+        }
+    }
+
+    /// Appends the look-up to a rule for packets of `family`.
+    pub(super) fn look_up(self, rule: Rule, condition: &Condition, direction: Direction, family: Family) -> Rule {
+        let set = self.by_family[family as usize];
+        let peer = if direction == Direction::Ingress { Selector::saddr(family) } else { Selector::daddr(family) };
+        match condition {
+            Condition::Peers(_) => rule.lookup(&[peer], set),
+            Condition::NamedPort(protocol, _) => {
+                rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set)
+            }
+            Condition::AddressRanges(_) => rule.lookup(&[peer, Selector::L4PROTO], set),
+            Condition::PortRanges(_) => rule.lookup(&[Selector::L4PROTO, Selector::DPORT], set),
+        }
+    }
+}
+
+fn port_key(protocol: Protocol, port: u16) -> Key {
+    Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
+}
+
+/// Returns the conditions that the filters use.
+pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
+    ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
+}
+
+/// Returns the definition of a set with the static lifetime that `wire` needs. Each name is leaked once. The leak is
+/// bounded, because the numbers of deleted sets are reused.
+fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
+    static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
+    let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);
+    sets.entry(name).or_insert_with_key(|name| Box::leak(Box::new(define(name.clone().leak()))))
+}
