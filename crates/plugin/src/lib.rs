@@ -8,6 +8,7 @@ mod call;
 mod chained_plugin;
 pub mod delegate;
 mod network_plugin;
+mod pod_admission;
 mod repaired;
 mod serve;
 

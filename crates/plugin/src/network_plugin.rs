@@ -10,6 +10,7 @@ use model::{Driver, Mac};
 use system::lock::lock_endpoint;
 
 use crate::delegate::Delegate;
+use crate::pod_admission::{self, NewPod};
 use crate::{call, repaired};
 
 /// The CNI plugin for a [`Driver`]. For each verb it opens the sandbox, finds the IPAM plugin and calls `lifecycle`.
@@ -76,7 +77,19 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let ipam = self.ipam(&driver, request)?;
         let path = request.netns.as_deref().unwrap_or_default();
-        verbs(&driver, ipam.as_ref()).with_request(request).add(&mut linux, &call::owner(request), path)
+        let owner = call::owner(request);
+        let verbs = verbs(&driver, ipam.as_ref()).with_request(request);
+
+        let pod = NewPod::prepare(request, &owner)?;
+        let result = verbs.add(&mut linux, &owner, path)?;
+        if let Some(pod) = pod
+            && let Err(error) = pod.admit()
+        {
+            // Ignore errors: the runtime calls DEL after a failed ADD, and gets them then.
+            let _ = verbs.del(&mut linux, &owner, Some(&result));
+            return Err(error);
+        }
+        Ok(result)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
@@ -100,7 +113,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let usable = ipam.as_ref().ok().and_then(Option::as_ref);
         failures.add(verbs(&driver, usable).del(&mut linux, &owner, previous.as_ref()));
         failures.add(ipam.map(drop));
-        failures.into_result()
+        failures.into_result()?;
+        pod_admission::forget(&owner)
     }
 
     fn check(&self, request: &Request) -> Result<(), Error> {
