@@ -70,6 +70,8 @@ pub enum StepKind {
     Reply,
     /// A firewall rule or policy has matched.
     Rule,
+    /// A Kubernetes NetworkPolicy has allowed the connection.
+    Policy,
 }
 
 /// Why a probe did not get through.

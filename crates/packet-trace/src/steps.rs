@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use cni::Error;
 use netfilter::tracer::{Action, HookPoint, Layer, Position};
 
-use crate::diagnosis::routing;
+use crate::diagnosis::{policy, routing};
 use crate::namespace::Container;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Step, StepKind};
@@ -56,6 +56,9 @@ impl<'a> StepList<'a> {
                 self.push(StepKind::Route, format!("bridged by {}", hop.namespace.link_name(port.master)));
             }
             self.add_rules(hop)?;
+            for text in policy::describe_permits(hop)? {
+                self.push(StepKind::Policy, text);
+            }
             if hop.is_delivered() {
                 self.push(StepKind::Delivery, format!("delivered to {}", hop.namespace.name));
             }

@@ -36,8 +36,9 @@ const OWNERS: [(&str, &str); 8] = [
     ("f2b-", "fail2ban"),
     ("libvirt", "libvirt"),
 ];
-/// The chain prefixes of kube-router, and the table of kube-network-policies.
-const POLICY_ENGINES: [&str; 4] = ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies"];
+/// The chain prefixes of kube-router, and the tables of kube-network-policies and cnm.
+const POLICY_ENGINES: [&str; 5] =
+    ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies", netfilter::policy_table::NAME];
 /// The chains that cnm and Docker create for the administrator's own rules.
 const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 
@@ -56,7 +57,9 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
 
     let callers = find_callers(hop, rule);
     let option = OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
-    let mut cause = if let Some((_, option, advice)) = option {
+    let mut cause = if let Some(cause) = super::policy::explain_refusal(hop)? {
+        cause
+    } else if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
     } else {
         // Also name the rule that jumps to this chain. Many firewalls refuse all packets in one shared chain, so only

@@ -6,6 +6,7 @@
 
 mod firewall;
 mod link;
+pub(crate) mod policy;
 pub(crate) mod routing;
 mod server;
 

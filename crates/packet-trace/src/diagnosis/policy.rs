@@ -1,0 +1,43 @@
+//! Explains what cnm's rules for Kubernetes NetworkPolicies have decided about a packet.
+
+use cni::Error;
+use model::pod_policy::Direction;
+use netfilter::policy_table::{self, Decision};
+
+use crate::path::Hop;
+use crate::report::{Cause, CauseKind};
+
+fn decisions(hop: &Hop<'_>) -> Result<Vec<Decision>, Error> {
+    let mut decisions = Vec::new();
+    for rule in hop.rules.iter().filter(|rule| rule.table_name() == policy_table::NAME) {
+        decisions.extend(hop.namespace.run(|| Decision::of(rule))??);
+    }
+    Ok(decisions)
+}
+
+/// Returns a sentence for each isolated pod whose policies have allowed the packet in this hop.
+pub(crate) fn describe_permits(hop: &Hop<'_>) -> Result<Vec<String>, Error> {
+    let describe = |decision: &Decision| {
+        Some(format!("{}; allowed by {}", describe_isolation(decision), decision.allowed_by.as_ref()?))
+    };
+    Ok(decisions(hop)?.iter().filter_map(describe).collect())
+}
+
+/// Returns the cause if a pod's policies have refused the packet in this hop.
+pub(super) fn explain_refusal(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
+    let Some(decision) = decisions(hop)?.pop().filter(|decision| decision.allowed_by.is_none()) else {
+        return Ok(None);
+    };
+    let direction = decision.direction;
+    let text = format!("{}, and no {direction} rule allows the connection", describe_isolation(&decision));
+    let advice = format!("add an {direction} rule for this connection to a policy that selects the pod");
+    Ok(Some(Cause::new(CauseKind::Firewall, text).with_advice(advice)))
+}
+
+fn describe_isolation(decision: &Decision) -> String {
+    let pod = if decision.direction == Direction::Ingress { "server" } else { "client" };
+    if decision.policies.is_empty() {
+        return format!("the {pod} is isolated because its pod has ended or is missing in the API");
+    }
+    format!("the {pod} is isolated by NetworkPolicy {}", decision.policies.join(", "))
+}
