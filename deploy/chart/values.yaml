@@ -2,6 +2,8 @@
 
 # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
 mode: ""
+# true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
+networkPolicy: ""
 # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
 mtu: ""
 # The subnets to which pods' packets are not masqueraded.

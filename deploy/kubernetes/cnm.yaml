@@ -23,7 +23,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: cnm}
 rules:
-- {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
+- {apiGroups: [""], resources: [nodes, namespaces, pods], verbs: [list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch]}
 - {apiGroups: [""], resources: [nodes/status], verbs: [patch]} # for an annotation, and the condition NetworkUnavailable
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -42,6 +43,7 @@ metadata:
   namespace: cnm
 rules:
 - {apiGroups: [""], resources: [secrets], resourceNames: [cnm], verbs: [list, watch, patch]}
+- {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -97,6 +99,8 @@ spec:
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
         - {name: MODE, value: ""}
+        # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
+        - {name: NETWORK_POLICY, value: ""}
         # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: ""}
         # The subnets to which pods' packets are not masqueraded, with commas between them.
@@ -105,6 +109,8 @@ spec:
         - {name: VXLAN_PORT, value: ""}
         - {name: WIREGUARD_PORT, value: ""}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         - {name: METRICS_ADDRESS, value: "127.0.0.1:9794"}
         readinessProbe:
           exec:

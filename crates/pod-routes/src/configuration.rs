@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 /// The name of the pod network.
-pub const NETWORK: &str = "cluster-pods";
+pub const NETWORK: &str = model::pod_admission::NETWORK;
 
 /// Returns the CNI configuration list for a node with these `podCIDRs`.
 #[must_use]

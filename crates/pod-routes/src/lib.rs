@@ -32,6 +32,7 @@ mod node;
 mod obstacles;
 mod peer;
 mod pod_subnets;
+pub mod policies;
 mod router;
 pub mod status;
 mod underlay;

@@ -48,6 +48,9 @@ pub struct Advertisement {
     /// The UDP port of the node's tunnel. `None`: the default port of the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// Whether the node enforces NetworkPolicies. New nodes do what the existing nodes do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub network_policy: bool,
     /// In the mode `overlay`: the settings that a new node needs to join.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlay: Option<OverlaySettings>,

@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use ipnet::IpNet;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
+use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Route};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use problem::{Problem, Severity};
@@ -40,6 +41,8 @@ pub struct Settings {
     pub vxlan_port: Option<u16>,
     /// The UDP port of WireGuard. `None`: 4796.
     pub wireguard_port: Option<u16>,
+    /// Whether this node advertises that it enforces NetworkPolicies.
+    pub network_policy: bool,
 }
 
 impl Settings {
@@ -158,9 +161,9 @@ impl Router {
         self.changes
     }
 
-    /// Replaces the mode. [`Router::synchronize`] must follow.
-    pub fn set_mode(&mut self, mode: Mode) {
-        self.settings.mode = mode;
+    /// Replaces the settings. [`Router::synchronize`] must follow.
+    pub fn set_settings(&mut self, settings: Settings) {
+        self.settings = settings;
         self.wiring = None;
     }
 
@@ -313,7 +316,8 @@ impl Router {
     /// Decides what this node advertises, and how it reaches each other node.
     fn plan_wiring(&self, local: &Node, uplink: &Uplink, tunnel: &Link, mtu: u32) -> anyhow::Result<Wiring> {
         let mode = self.settings.mode;
-        let mut advertisement = Advertisement { mode, ..Advertisement::default() };
+        let network_policy = self.settings.network_policy;
+        let mut advertisement = Advertisement { mode, network_policy, ..Advertisement::default() };
         if self.settings.port() != mode.default_port() {
             advertisement.port = Some(self.settings.port());
         }
@@ -433,7 +437,7 @@ pub fn has_tunnel() -> anyhow::Result<bool> {
     Ok(device::find(kernel, VXLAN)?.is_some() || device::find(kernel, WIREGUARD)?.is_some())
 }
 
-/// Deletes everything that a [`Router`] has created. IP forwarding stays enabled.
+/// Deletes everything that a [`Router`] has created, and the rules of NetworkPolicies. IP forwarding stays enabled.
 pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
     device::delete(kernel, VXLAN)?;
@@ -444,5 +448,7 @@ pub fn remove() -> anyhow::Result<()> {
     pod_subnets::synchronize(kernel, &[], &main_routes)?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
+    crate::policies::remove()?;
+    system::file::remove(SOCKET.as_ref()).with_context(|| format!("delete {SOCKET}"))?;
     system::file::remove(status::FILE.as_ref()).with_context(|| format!("delete {}", status::FILE))
 }

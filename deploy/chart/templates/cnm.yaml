@@ -20,6 +20,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
 rules:
 - {apiGroups: [""], resources: [secrets], resourceNames: [cnm], verbs: [list, watch, patch]}
+- {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -36,7 +37,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: cnm}
 rules:
-- {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
+- {apiGroups: [""], resources: [nodes, namespaces, pods], verbs: [list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch]}
 - {apiGroups: [""], resources: [nodes/status], verbs: [patch]} # for an annotation, and the condition NetworkUnavailable
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -106,6 +108,8 @@ spec:
         env:
         # vxlan, direct or wireguard. Empty: vxlan, but a cluster keeps WireGuard, or the overlay of 0.2.0.
         - {name: MODE, value: {{ quote .Values.mode }}}
+        # true or false. Empty: a new cluster enforces NetworkPolicies, and an upgraded cluster keeps its behaviour.
+        - {name: NETWORK_POLICY, value: "{{ .Values.networkPolicy }}"}
         # The MTU of the pods. Empty: the node's MTU minus the headers of the tunnel.
         - {name: MTU, value: {{ .Values.mtu | default "" | quote }}}
         # The subnets to which pods' packets are not masqueraded, with commas between them.
@@ -118,6 +122,8 @@ spec:
         - {name: KUBERNETES_SERVICE_PORT, value: {{ quote $.Values.api.port }}}
         {{- end }}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         - {name: METRICS_ADDRESS, value: "{{ ternary "[::]" "127.0.0.1" .Values.metrics.scrape }}:{{ .Values.metrics.port }}"}
         {{- if .Values.metrics.scrape }}
         ports:

@@ -11,5 +11,6 @@ pub mod install;
 pub mod network_file;
 pub mod node_api;
 pub mod overlay;
+pub mod policy;
 pub mod routed;
 pub mod settings;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail, ensure};
 use ipnet::IpNet;
-use pod_routes::{Mode, Nodes, OverlaySettings};
+use pod_routes::{Mode, Node, Nodes, OverlaySettings};
 
 /// The maximum number of subnets in `NO_MASQUERADE`. Each subnet needs a rule, and all rules must fit into one nftables
 /// transaction.
@@ -16,6 +16,12 @@ const IPV4_MIN_MTU: u16 = 68;
 pub struct Settings {
     /// `NODE_NAME`: the name of this node.
     pub node: String,
+    /// `POD_NAME`: the name of cnm's pod, for its Events.
+    pub pod_name: String,
+    /// `POD_UID`: the UID of cnm's pod, for its Events.
+    pub pod_uid: String,
+    /// `NETWORK_POLICY`: whether NetworkPolicies are enforced.
+    pub network_policy: Option<bool>,
     /// `MODE`: how pods' packets get to other nodes.
     pub mode: Option<Mode>,
     /// `MTU` of the pods' interfaces.
@@ -52,12 +58,7 @@ impl Settings {
                     .with_context(|| format!("MODE: expected vxlan, direct, wireguard or overlay, not {text:?}"))?,
             ),
         };
-        let encrypted = match &*value("ENCRYPTED") {
-            "" => None,
-            text => {
-                Some(text.parse().ok().with_context(|| format!("ENCRYPTED: expected true or false, not {text:?}"))?)
-            }
-        };
+        let encrypted = parse_flag("ENCRYPTED", &value("ENCRYPTED"))?;
         if let (Some(mode @ (Mode::Vxlan | Mode::Direct)), Some(true)) = (mode, encrypted) {
             bail!("ENCRYPTED: the mode {mode} does not encrypt; set MODE to wireguard");
         }
@@ -82,7 +83,20 @@ impl Settings {
         let subnets = parse_subnets("POD_SUBNETS", &value("POD_SUBNETS"))?;
         let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
         ensure!(unmasqueraded.len() <= MAX_UNMASQUERADED, "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets");
-        Ok(Self { node, mode, mtu, unmasqueraded, vxlan_port, wireguard_port, metrics, subnets, encrypted })
+        Ok(Self {
+            node,
+            pod_name: variable("POD_NAME"),
+            pod_uid: variable("POD_UID"),
+            network_policy: parse_flag("NETWORK_POLICY", &value("NETWORK_POLICY"))?,
+            mode,
+            mtu,
+            unmasqueraded,
+            vxlan_port,
+            wireguard_port,
+            metrics,
+            subnets,
+            encrypted,
+        })
     }
 
     /// Returns the settings for the routed modes: `vxlan`, `direct` and `wireguard`.
@@ -96,6 +110,7 @@ impl Settings {
             unmasqueraded: self.unmasqueraded.clone(),
             vxlan_port: self.vxlan_port,
             wireguard_port: self.wireguard_port,
+            network_policy: self.network_policy == Some(true),
         }
     }
 
@@ -109,6 +124,17 @@ impl Settings {
             None => nodes.keys().any(|name| mode_of(name) == Some(Mode::Wireguard)),
         };
         if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
+    }
+
+    /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is not set, the cluster keeps its
+    /// behaviour: the node does what its annotation says, and a new node enforces them if any other node does. Returns
+    /// `None` if no node has an annotation.
+    #[must_use]
+    pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
+        let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
+        let so_far = nodes.get(&self.node).and_then(enforces).or(nodes.values().filter_map(enforces).max());
+        // COMPAT(0.3.0): that release's manifest has no `POD_NAME`, and does not allow cnm to read policies.
+        self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { so_far })
     }
 
     /// Returns the settings for the mode `overlay`. The manifest's variables override `current`, the settings that the
@@ -125,6 +151,13 @@ impl Settings {
             None => return None,
         };
         Some(OverlaySettings { subnets, encrypted: self.encrypted.unwrap_or(was_encrypted), mtu })
+    }
+}
+
+fn parse_flag(name: &str, text: &str) -> anyhow::Result<Option<bool>> {
+    match text {
+        "" => Ok(None),
+        _ => text.parse().map(Some).ok().with_context(|| format!("{name}: expected true or false, not {text:?}")),
     }
 }
 
@@ -184,12 +217,29 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_cluster_keeps_enforcing_or_ignoring_policies_until_the_variable_is_set() {
+        let decide = |value, nodes: &Nodes| {
+            parse(&[("POD_NAME", "cnm-1"), ("NETWORK_POLICY", value)]).unwrap().network_policy_among(nodes)
+        };
+        for (name, network_policy) in [("node1", false), ("node1", true), ("node2", false), ("node2", true)] {
+            let advertisement = Some(pod_routes::Advertisement { network_policy, ..Default::default() });
+            let nodes = Nodes::from([(name.to_owned(), Node { advertisement, ..Node::default() })]);
+            assert_eq!(
+                ["", "True", "false"].map(|value| decide(value, &nodes)),
+                [network_policy, true, false].map(Some)
+            );
+        }
+        assert_eq!(decide("", &Nodes::new()), None);
+    }
+
+    #[test]
     fn errors_name_the_variable() {
         for (name, value) in [
             ("NODE_NAME", ""),
             ("POD_SUBNETS", "10.244.0.0"),
             ("NO_MASQUERADE", "all"),
             ("ENCRYPTED", "ture"),
+            ("NETWORK_POLICY", "calico"),
             ("MTU", "0"),
             ("VXLAN_PORT", "0"),
             ("WIREGUARD_PORT", "65536"),

@@ -216,7 +216,11 @@ fn a_node_that_cannot_create_the_device_of_a_new_mode_stays_connected() {
     let mut cluster = Cluster::new(&[Vxlan, Vxlan]);
     let machine = &mut cluster.machines[0];
     machine.host.run("ip link add wgpods type bridge");
-    machine.router.set_mode(pod_routes::Mode::Wireguard);
+    machine.router.set_settings(pod_routes::Settings {
+        node: "node1".into(),
+        mode: pod_routes::Mode::Wireguard,
+        ..Default::default()
+    });
     machine.host.enter(|| machine.router.synchronize()).unwrap_err();
     cluster.assert_connected();
 }

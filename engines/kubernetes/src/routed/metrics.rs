@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 
+use crate::policy::Report;
+
 /// The values of the metrics.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Metrics {
     /// Whether cnm's pod is ready.
     pub is_ready: bool,
@@ -20,6 +22,8 @@ pub struct Metrics {
     pub unreachable: usize,
     /// How many objects of the kernel were changed.
     pub changes: usize,
+    /// The state of the NetworkPolicies.
+    pub policy: Report,
 }
 
 impl Metrics {
@@ -30,6 +34,9 @@ impl Metrics {
             ("peers", "gauge", "Other nodes with cnm.", self.peers),
             ("unreachable_peers", "gauge", "Ready nodes that do not answer the probes.", self.unreachable),
             ("changes_total", "counter", "Routes, entries and rules that were changed.", self.changes),
+            ("policies", "gauge", "NetworkPolicies in the cluster.", self.policy.policies),
+            ("policies_applied", "gauge", "Whether the newest policies are enforced.", self.policy.is_applied.into()),
+            ("policy_refusals_total", "counter", "Refused attempts to connect.", self.policy.refusals as usize),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {
             let name = format!("cnm_pod_network_{name}");
@@ -55,9 +62,9 @@ pub fn serve(address: SocketAddr) -> anyhow::Result<Arc<Mutex<Metrics>>> {
     let shared = Arc::clone(&metrics);
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let current = *shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let text = shared.lock().unwrap_or_else(PoisonError::into_inner).text();
             // Ignore errors: they concern only this client.
-            let _ = respond(client, &current.text());
+            let _ = respond(client, &text);
         }
     });
     Ok(metrics)

@@ -5,12 +5,14 @@
 //! wiring is the state that it has configured in the kernel. The wiring is `None` while a full comparison of the routes
 //! with the kernel is pending. A critical problem makes cnm's pod unready.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use model::Family;
-use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update};
+use model::interface::first_address;
+use pod_routes::{NETWORK, Nodes, PodCidrOverlap, Router, Update, policies};
 use problem::Problem;
 use system::log;
 
@@ -22,6 +24,7 @@ use super::probes::Probes;
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::overlay::settings_of;
+use crate::policy::Enforcement;
 use crate::settings::Settings;
 use crate::{files, network_file};
 
@@ -50,6 +53,7 @@ impl PeriodicStep {
 pub struct RoutedNode {
     settings: Settings,
     router: Router,
+    enforcement: Enforcement,
     /// Whether the API has listed the nodes since the daemon started.
     has_nodes: bool,
     /// Whether a round has written the node's CNI configuration.
@@ -70,6 +74,7 @@ impl RoutedNode {
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
             settings,
+            enforcement: Enforcement::Undecided,
             has_nodes: false,
             has_network: false,
             api_error: None,
@@ -89,7 +94,9 @@ impl RoutedNode {
                 if !self.has_nodes {
                     let mode = self.settings.mode_among(&nodes);
                     log::info(format!("routing the pods in the mode {mode}"));
-                    self.router.set_mode(mode);
+                    let network_policy = self.settings.network_policy_among(&nodes).unwrap_or_else(is_new_or_enforcing);
+                    self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
+                    self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
                     self.router.restore_pod_subnets(&files::installed().unwrap_or_default());
                 }
                 self.router.set_nodes(nodes);
@@ -175,6 +182,13 @@ impl RoutedNode {
         }
         let wiring = self.router.wiring().context("the node has no routes")?;
         let configuration = wiring.configuration();
+        if self.enforcement == Enforcement::On && !policies::has_namespace_list() && files::installed().is_none() {
+            // The plugin does not know yet which pods must wait for their rules, so no pod may start.
+            return Ok(vec![Problem::critical(
+                "the node gets its pod network when it has read the NetworkPolicies",
+                "",
+            )]);
+        }
         network_file::install(configuration.clone())?;
         self.has_network = true;
 
@@ -205,6 +219,25 @@ impl RoutedNode {
         self.has_network
     }
 
+    /// Returns whether this node enforces NetworkPolicies.
+    #[must_use]
+    pub const fn enforcement(&self) -> Enforcement {
+        self.enforcement
+    }
+
+    /// Returns each node's gateway addresses, each with the node's own addresses of the same family.
+    #[must_use]
+    pub fn gateways(&self) -> BTreeMap<IpAddr, Vec<IpAddr>> {
+        let mut gateways = BTreeMap::new();
+        for node in self.router.nodes().values() {
+            for gateway in node.pod_cidrs.iter().copied().filter_map(first_address) {
+                let same_family = node.addresses.iter().filter(|address| address.is_ipv6() == gateway.is_ipv6());
+                gateways.insert(gateway, same_family.copied().collect());
+            }
+        }
+        gateways
+    }
+
     /// Returns this node's address in the API. `None` if no interface has that address any more.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
@@ -221,8 +254,14 @@ impl RoutedNode {
             peers: self.router.wiring().map_or(0, |wiring| wiring.peers.len()),
             unreachable: self.probes.unreachable_nodes(),
             changes: self.router.changes(),
+            ..Metrics::default()
         }
     }
+}
+
+/// Whether this node has never had cnm's pod network, or has enforced NetworkPolicies so far.
+fn is_new_or_enforcing() -> bool {
+    files::installed().is_none() || policies::has_namespace_list()
 }
 
 fn critical(error: &anyhow::Error) -> Problem {

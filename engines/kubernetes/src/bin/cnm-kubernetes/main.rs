@@ -4,6 +4,7 @@
 
 mod api;
 mod overlay;
+mod policy;
 mod routed;
 
 use std::env;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use cnm_kubernetes::daemon::Daemon;
 use cnm_kubernetes::files;
+use cnm_kubernetes::node_api::NodeEvent;
+use cnm_kubernetes::routed::metrics::Metrics;
 use cnm_kubernetes::routed::{RoutedNode, metrics};
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;
@@ -18,6 +20,7 @@ use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api;
+use crate::policy::{NodeState, PolicyThread};
 
 /// The pause between two iterations (rounds) of the reconciliation loop.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +36,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     // CNI configuration.
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut events = api::watch_nodes(client, None);
+    let policies = PolicyThread::start(settings)?;
     let mut reporter = Reporter::default();
     let mut previous_address = None;
     let mut next_round = Instant::now() + INTERVAL;
@@ -43,14 +47,19 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             error = watcher.failure() => return Err(error),
             Some(event) = events.next() => {
                 // `handle` applies most changes at once. The remaining changes need a round, which is then run early.
+                let is_list = matches!(event, Ok(NodeEvent::All(_)));
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
+                }
+                if is_list {
+                    policies.configure(node_state(&node));
                 }
                 continue;
             }
             () = sleep_until(next_round) => {}
         }
 
+        policies.configure(node_state(&node));
         node.recheck_api(async || api::answers(client, &settings.node).await).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
@@ -67,12 +76,18 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         }
         previous_address = address;
 
-        *metrics.lock().unwrap_or_else(PoisonError::into_inner) = node.metrics(&problems);
+        let policy = policies.report()?;
+        problems.extend_from_slice(&policy.problems);
+        *metrics.lock().unwrap_or_else(PoisonError::into_inner) = Metrics { policy, ..node.metrics(&problems) };
         reporter.report(problems)?;
         next_round = Instant::now() + INTERVAL;
     }
     watcher.stop().await;
     Ok(())
+}
+
+fn node_state(node: &RoutedNode) -> NodeState {
+    NodeState { enforcement: node.enforcement(), gateways: node.gateways(), address: node.address() }
 }
 
 /// Publishes the node's current problems for the readiness probe and for `cnm status`, and logs new problems.

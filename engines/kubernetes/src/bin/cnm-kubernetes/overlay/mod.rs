@@ -16,6 +16,7 @@ use cnm_kubernetes::daemon::{Daemon, LastFailure};
 use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::{Connectivity, NodeEvent, NodePatch};
 use cnm_kubernetes::overlay::{of_cluster, settings_of};
+use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;
 use kube::Client;
@@ -24,6 +25,7 @@ use system::log;
 use tokio::time::{sleep, timeout};
 
 use crate::api;
+use crate::policy::{NodeState, PolicyThread};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The timeout for listing all nodes. The daemon cannot signal that it is alive while it waits, so a longer wait would
@@ -89,7 +91,23 @@ pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: C
 
     let advertisement = Advertisement { mode: Mode::Overlay, overlay: Some(overlay), ..Advertisement::default() };
     tokio::spawn(advertise(client, settings.node.clone(), advertisement));
+    tokio::spawn(report_policies(PolicyThread::start(settings)?));
     network::run(Some(agent)).await
+}
+
+/// Warns in the log and in `cnm status` while the cluster has NetworkPolicies, which this mode does not enforce.
+async fn report_policies(thread: PolicyThread) {
+    thread.configure(NodeState { enforcement: Enforcement::Unsupported, ..NodeState::default() });
+    let mut previous = Vec::new();
+    let mut failure = LastFailure::default();
+    while let Ok(report) = thread.report() {
+        report.problems.iter().filter(|problem| !previous.contains(*problem)).for_each(log::warn);
+        if !report.problems.is_empty() || !previous.is_empty() {
+            failure.report(pod_routes::status::write(&report.problems).context("write the state for `cnm status`"));
+        }
+        previous = report.problems;
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Keeps this node's annotation up to date. New nodes take the overlay's settings from it.

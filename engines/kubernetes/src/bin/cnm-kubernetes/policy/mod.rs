@@ -1,0 +1,151 @@
+//! The thread that enforces NetworkPolicies. It is separate from the loop that maintains the routes, because that loop
+//! waits for pings and locks, and a changed policy or a starting pod must not wait for those.
+
+mod api;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use cnm_kubernetes::policy::{Enforcement, Enforcer, Kind, Report};
+use cnm_kubernetes::settings::Settings;
+use futures_util::stream::{self, SelectAll};
+use futures_util::{FutureExt, StreamExt};
+use model::pod_admission::SOCKET;
+use system::log;
+use system::socket::{self, Replace};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How often the table is checked. After another program has flushed it, pods are unprotected for up to this time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the thread wakes up if there is no table to check.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the Event about unenforced policies is repeated. The API deletes an Event after an hour.
+const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// If the thread has not reported for this time, the daemon exits, so that kubelet restarts it.
+const MAX_SILENCE: Duration = Duration::from_secs(120);
+
+/// What the thread needs to know about the nodes.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct NodeState {
+    pub(crate) enforcement: Enforcement,
+    /// The addresses of each node, by its gateway address.
+    pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// This node's address.
+    pub(crate) address: Option<IpAddr>,
+}
+
+pub(crate) struct PolicyThread {
+    nodes: watch::Sender<NodeState>,
+    report: watch::Receiver<(Report, Instant)>,
+}
+
+impl PolicyThread {
+    pub(crate) fn start(settings: &Settings) -> anyhow::Result<Self> {
+        let (nodes, node_receiver) = watch::channel(NodeState::default());
+        let (report_sender, report) = watch::channel((Report::default(), Instant::now()));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let settings = settings.clone();
+        std::thread::spawn(move || {
+            if let Err(error) = runtime.block_on(run(&settings, node_receiver, &report_sender)) {
+                log::error(format!("{error:#}"));
+            }
+        });
+        Ok(Self { nodes, report })
+    }
+
+    pub(crate) fn configure(&self, state: NodeState) {
+        if *self.nodes.borrow() != state {
+            self.nodes.send_replace(state);
+        }
+    }
+
+    /// Returns the thread's latest report.
+    ///
+    /// # Errors
+    /// If the thread has ended or hangs.
+    pub(crate) fn report(&self) -> anyhow::Result<Report> {
+        let (report, time) = self.report.borrow().clone();
+        let is_alive = self.report.has_changed().is_ok() && time.elapsed() < MAX_SILENCE;
+        ensure!(is_alive, "the thread that enforces NetworkPolicies has stopped");
+        Ok(report)
+    }
+}
+
+async fn run(
+    settings: &Settings,
+    mut nodes: watch::Receiver<NodeState>,
+    report: &watch::Sender<(Report, Instant)>,
+) -> anyhow::Result<()> {
+    let mut client = crate::api::connect()?;
+    let mut enforcer = Enforcer::new(&settings.node)?;
+    let listener = listen().with_context(|| format!("listen at {SOCKET}"))?;
+    let mut policies = api::watch(&client, Kind::Policy);
+    let mut pods_and_namespaces = SelectAll::new();
+    let mut address = None;
+    let mut next_check = Instant::now();
+    let mut next_event = Instant::now();
+
+    loop {
+        if !enforcer.needs_pods() {
+            pods_and_namespaces.clear();
+        } else if pods_and_namespaces.is_empty() {
+            pods_and_namespaces.extend([Kind::Pod, Kind::Namespace].map(|kind| api::watch(&client, kind)));
+        }
+        let mut events = stream::select(&mut policies, &mut pods_and_namespaces);
+
+        tokio::select! {
+            Some((kind, event)) = events.next() => {
+                enforcer.handle(kind, event);
+                while let Some((kind, event)) = events.next().now_or_never().flatten() {
+                    enforcer.handle(kind, event);
+                }
+                enforcer.synchronize();
+            }
+            Ok((stream, _)) = listener.accept() => {
+                // Ignore errors: the plugin either does not wait for the response, or asks again.
+                let _ = respond(stream, &mut enforcer).await;
+            }
+            Ok(()) = nodes.changed() => {
+                let state = nodes.borrow_and_update().clone();
+                if address.is_some() && state.address != address {
+                    // The connections of the watches may use the node's old address, and would hang until a timeout.
+                    client = crate::api::connect()?;
+                    policies = api::watch(&client, Kind::Policy);
+                    pods_and_namespaces.clear();
+                }
+                address = state.address;
+                enforcer.configure(state.enforcement, state.gateways);
+                enforcer.synchronize();
+                next_check = Instant::now();
+            }
+            () = sleep_until(next_check) => {
+                enforcer.maintain();
+                report.send_replace((enforcer.report(), Instant::now()));
+                next_check = Instant::now() + if enforcer.needs_pods() { CHECK_INTERVAL } else { IDLE_INTERVAL };
+
+                if Instant::now() >= next_event && let Some(warning) = enforcer.unenforced_policies() {
+                    tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), warning.to_string()));
+                    next_event = Instant::now() + EVENT_INTERVAL;
+                }
+            }
+        }
+    }
+}
+
+fn listen() -> std::io::Result<UnixListener> {
+    let listener = socket::listen(SOCKET.as_ref(), Replace::Always)?;
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+async fn respond(mut stream: UnixStream, enforcer: &mut Enforcer) -> std::io::Result<()> {
+    let mut request = String::new();
+    timeout(REQUEST_TIMEOUT, BufReader::new(&mut stream).read_line(&mut request)).await??;
+    stream.write_all(format!("{}\n", enforcer.answer(&request)).as_bytes()).await
+}

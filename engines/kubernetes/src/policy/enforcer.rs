@@ -1,0 +1,294 @@
+//! Keeps the kernel's rules in step with the policies, pods and namespaces that the API reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use kube::core::DynamicObject;
+use model::network_group;
+use model::pod_admission::{ADMIT, DONE, NAMESPACES, NETWORK};
+use netfilter::Conntrack;
+use netfilter::policy_table::PolicyTable;
+use network_policy::{Cluster, Kind, ObjectName, Translator};
+use pod_routes::policies;
+use problem::Problem;
+
+use super::sandboxes;
+
+/// The pause between two inspections, as a multiple of the last one's duration. It limits them to 1 % of the time.
+const PAUSE_FACTOR: u32 = 100;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// Whether this node enforces policies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Enforcement {
+    /// The API has not listed the nodes yet, on which the answer depends. Existing rules stay.
+    #[default]
+    Undecided,
+    /// Policies are enforced.
+    On,
+    /// Policies are only reported.
+    Off,
+    /// Policies are only reported, because the mode `overlay` cannot enforce them.
+    Unsupported,
+}
+
+/// An event from watching one kind of objects.
+pub enum ObjectEvent {
+    /// An object was listed, added or changed.
+    Changed(Box<DynamicObject>),
+    /// An object was deleted.
+    Deleted(ObjectName),
+    /// A list has ended. Only these objects exist.
+    Listed(BTreeSet<ObjectName>),
+    /// The watch has failed, and is being retried.
+    Failed(String),
+    /// The API answers again after a failure.
+    Recovered,
+}
+
+/// The state of the enforcement, for `cnm status` and the metrics.
+#[derive(Debug, Clone, Default)]
+pub struct Report {
+    /// What keeps policies from being enforced.
+    pub problems: Vec<Problem>,
+    /// The number of policies in the cluster.
+    pub policies: usize,
+    /// Whether the kernel has all that the API has reported, and all watches work.
+    pub is_applied: bool,
+    /// How many attempts to connect were refused.
+    pub refusals: u64,
+}
+
+/// Enforces the policies in the network namespace of the calling thread.
+pub struct Enforcer {
+    enforcement: Enforcement,
+    cluster: Cluster,
+    translator: Translator,
+    table: PolicyTable,
+    /// The kinds of which the API has delivered a complete list.
+    listed: BTreeSet<Kind>,
+    watch_errors: BTreeMap<Kind, String>,
+    /// The error of the last [`Enforcer::synchronize`].
+    error: Option<String>,
+    /// Whether the next synchronization must also update the namespaces' files, and look for sandboxes.
+    needs_scan: bool,
+    next_inspection: Instant,
+    pod_with_foreign_plugin: Option<ObjectName>,
+}
+
+impl Enforcer {
+    /// Creates the state for the node with this name. Nothing changes in the kernel yet.
+    pub fn new(this_node: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            enforcement: Enforcement::Undecided,
+            cluster: Cluster::new(this_node),
+            translator: Translator::default(),
+            table: PolicyTable::open(network_group(NETWORK))?,
+            listed: BTreeSet::new(),
+            watch_errors: BTreeMap::new(),
+            error: None,
+            needs_scan: true,
+            next_inspection: Instant::now(),
+            pod_with_foreign_plugin: None,
+        })
+    }
+
+    /// Sets what depends on the nodes. `gateways` has each node's own addresses, by its gateway address.
+    pub fn configure(&mut self, enforcement: Enforcement, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
+        self.needs_scan |= self.enforcement != enforcement;
+        self.enforcement = enforcement;
+        self.cluster.set_gateways(gateways);
+    }
+
+    /// Notes an event. [`Enforcer::synchronize`] must follow, after any further events that have already arrived.
+    pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
+        self.needs_scan |= kind == Kind::Policy || !self.listed.contains(&kind);
+        self.watch_errors.remove(&kind);
+        match event {
+            ObjectEvent::Changed(object) => self.cluster.set(kind, &ObjectName::of(&object), Some(&object)),
+            ObjectEvent::Deleted(name) => self.cluster.set(kind, &name, None),
+            ObjectEvent::Listed(names) => {
+                self.cluster.retain(kind, &names);
+                self.listed.insert(kind);
+            }
+            ObjectEvent::Failed(error) => {
+                self.watch_errors.insert(kind, error);
+            }
+            ObjectEvent::Recovered => {}
+        }
+    }
+
+    /// Whether pods and namespaces must be watched. If it is false after [`Enforcer::synchronize`], they are forgotten,
+    /// and must be listed again when it becomes true.
+    #[must_use]
+    pub fn needs_pods(&self) -> bool {
+        self.enforcement == Enforcement::On && self.cluster.namespaces_with_policies().next().is_some()
+    }
+
+    /// Writes all changes to the kernel. [`Enforcer::report`] shows an error, and the next call tries again.
+    pub fn synchronize(&mut self) {
+        self.error = self.try_synchronize().err().map(|error| format!("{error:#}"));
+        self.needs_scan = self.error.is_some();
+    }
+
+    fn try_synchronize(&mut self) -> anyhow::Result<()> {
+        if !self.needs_pods() {
+            self.forget_pods();
+        }
+        match self.enforcement {
+            Enforcement::On if self.listed.contains(&Kind::Policy) => {}
+            Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
+            _ => return Ok(()),
+        }
+
+        // A full disk must not keep the rules of running pods from being updated, so return that error last.
+        let mut written = Ok(());
+        if self.needs_scan {
+            let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
+            written = policies::write_namespaces(&namespaces).with_context(|| format!("write to {NAMESPACES}"));
+        }
+        if !self.needs_pods() {
+            self.table.delete()?;
+        } else if self.has_all_objects() {
+            self.write_rules()?;
+        }
+        written
+    }
+
+    fn forget_pods(&mut self) {
+        for kind in [Kind::Pod, Kind::Namespace] {
+            self.cluster.retain(kind, &BTreeSet::new());
+            self.listed.remove(&kind);
+            self.watch_errors.remove(&kind);
+        }
+        self.cluster.set_sandboxes(BTreeMap::new());
+        self.cluster.released.clear();
+        self.translator.update(&mut self.cluster);
+        self.pod_with_foreign_plugin = None;
+    }
+
+    fn has_all_objects(&self) -> bool {
+        let needed: &[_] =
+            if self.needs_pods() { &[Kind::Policy, Kind::Pod, Kind::Namespace] } else { &[Kind::Policy] };
+        needed.iter().all(|kind| self.listed.contains(kind))
+    }
+
+    fn write_rules(&mut self) -> anyhow::Result<()> {
+        if self.needs_scan {
+            let found = sandboxes::find(&self.cluster).context("find the pods of this node")?;
+            self.cluster.set_sandboxes(found.by_link);
+            self.pod_with_foreign_plugin = found.with_foreign_plugin;
+        }
+        // Deleting connections needs a pass over all of them. So it waits for the next inspection, unless another pod
+        // could inherit them.
+        let has_reused_address = self.cluster.has_reused_address();
+        let changes = self.translator.update(&mut self.cluster);
+        self.table.apply(self.translator.ruleset(), &changes)?;
+        if has_reused_address {
+            self.delete_old_connections()?;
+        }
+        Ok(())
+    }
+
+    fn delete_old_connections(&mut self) -> anyhow::Result<()> {
+        if !self.cluster.released.is_empty() {
+            Conntrack::open()?.delete_connections_of(&self.cluster.released)?;
+            self.cluster.released.clear();
+        }
+        Ok(())
+    }
+
+    /// Restores a table that another program has flushed, and runs [`Enforcer::inspect`] when it is due. Call this
+    /// several times per second.
+    pub fn maintain(&mut self) {
+        // Ignore errors: after a failed check, the table is written again, which reports a lasting error.
+        let _ = self.table.check_quickly();
+        if Instant::now() >= self.next_inspection { self.inspect() } else { self.synchronize() }
+    }
+
+    /// Compares everything with the kernel and corrects it, and deletes the connections of deleted pods.
+    pub fn inspect(&mut self) {
+        let start = Instant::now();
+        // Ignore errors: after a failed check, the table is written again, which reports a lasting error.
+        let _ = self.table.check_thoroughly(self.translator.ruleset());
+        self.needs_scan = true;
+        self.synchronize();
+        if let Err(error) = self.delete_old_connections() {
+            self.error = Some(format!("{error:#}"));
+        }
+        self.next_inspection = Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+    }
+
+    /// Returns the response to a plugin's request. [`model::pod_admission`] describes both.
+    pub fn answer(&mut self, request: &str) -> String {
+        self.admit(request).map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned())
+    }
+
+    fn admit(&mut self, request: &str) -> anyhow::Result<()> {
+        let (verb, link) = request.trim().split_once(' ').context("the request names no interface")?;
+        self.table.check_quickly()?;
+        self.needs_scan = true;
+        self.synchronize();
+        if let Some(error) = &self.error {
+            anyhow::bail!("{error}");
+        }
+
+        ensure!(self.needs_pods() && self.has_all_objects(), "cnm's pod is still reading the policies and pods");
+        let sandbox = self.cluster.sandbox(link).context("cnm's pod does not see the plugin's files in /run/cnm")?;
+        ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
+        if verb == ADMIT {
+            // The previous pod with these addresses may have ended while this process was not running.
+            let addresses = sandbox.addresses.clone();
+            self.cluster.released.extend(addresses);
+            self.delete_old_connections()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the warning that policies exist but have no effect.
+    #[must_use]
+    pub fn unenforced_policies(&self) -> Option<Problem> {
+        let advice = match self.enforcement {
+            Enforcement::Undecided | Enforcement::On => return None,
+            Enforcement::Off => {
+                "unless another engine enforces them, set NETWORK_POLICY (in the chart: networkPolicy) to true"
+            }
+            Enforcement::Unsupported => "that needs the mode vxlan, direct or wireguard",
+        };
+        let namespace = self.cluster.namespaces_with_policies().next()?;
+        let msg = format!("cnm does not enforce the cluster's NetworkPolicies, such as those of namespace {namespace}");
+        Some(Problem::warning(msg, advice))
+    }
+
+    /// Returns the current state.
+    pub fn report(&mut self) -> Report {
+        let policies = self.cluster.policy_count();
+        if self.enforcement != Enforcement::On {
+            return Report { problems: Vec::from_iter(self.unenforced_policies()), policies, ..Report::default() };
+        }
+
+        let mut problems = Vec::new();
+        if let Some(error) = self.error.as_ref().or(self.watch_errors.values().next()) {
+            let advice = "apply the whole manifest of this version if the API refuses cnm's service account";
+            let advice = if self.error.is_none() { advice } else { "" };
+            problems.push(Problem::critical(format!("NetworkPolicies are not up to date: {error}"), advice));
+        } else if !self.has_all_objects() {
+            problems.push(Problem::critical("the API has not listed the NetworkPolicies and their pods yet", ""));
+        }
+        let is_applied = problems.is_empty();
+
+        problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
+        if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
+            let msg = format!(
+                "another project's ptp has connected pod {namespace}/{name}; such pods start before their \
+                 NetworkPolicies hold, and can forge their address"
+            );
+            problems
+                .push(Problem::error(msg, "delete cnm's pod so that it installs its plugins, then delete that pod"));
+        }
+        Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }
+    }
+}
