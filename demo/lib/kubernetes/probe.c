@@ -4,6 +4,8 @@
 //   probe serve NAME PORT...              responds to TCP and UDP with "NAME CLIENT_ADDRESS"; over TCP, each further byte gets 1 MB
 //   probe tcp|udp HOST PORT [FROM_PORT]   prints the response; $SIZE is the size of the datagrams
 //   probe load HOST PORT                  receives 1 MB
+//
+// After a timeout, the client fails without output. $TIMEOUT_MS shortens the timeout to less than a second.
 #include <arpa/inet.h>
 #include <poll.h>
 #include <signal.h>
@@ -85,6 +87,7 @@ static void ask(const char *mode, const char *host, int port, int from_port) {
     if (inet_pton(AF_INET6, text, &server.sin6_addr) != 1) fail("parse the address");
 
     alarm(is_load ? LOAD_TIMEOUT : TIMEOUT);
+    if (getenv("TIMEOUT_MS")) ualarm(1000 * atoi(getenv("TIMEOUT_MS")), 0);
     int descriptor = open_port(is_udp ? SOCK_DGRAM : SOCK_STREAM, from_port);
     if (connect(descriptor, (struct sockaddr *)&server, sizeof server)) fail(host);
     if (is_udp && write(descriptor, buffer, getenv("SIZE") ? atoi(getenv("SIZE")) : 1) < 0) fail(host);
