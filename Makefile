@@ -202,11 +202,12 @@ bench-docker: all ## compare cnm's overlay with Docker Swarm's overlay (root)
 	scripts/debian-root 13
 	@CNM_TEST_BIN="$$PWD/bin" $(CARGO) run --quiet $(LOCKED) -p cnm-runtime-tests --example bench-docker
 
-bench-kubernetes: image ## compare RunPodSandbox with the reference plugins, and measure a node among 5,000 (root)
+bench-kubernetes: image ## compare RunPodSandbox with the reference plugins, and measure a node among 5,000 and the cost of NetworkPolicies (root)
 	@scripts/install-packages bench
 	@scripts/install-packages kubernetes
 	@benches/kubernetes
 	@benches/kubernetes-nodes
+	@benches/kubernetes-policies
 
 ##@ Check
 
