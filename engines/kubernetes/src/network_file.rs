@@ -6,6 +6,7 @@ use serde_json::Value;
 use system::file::{self, Access};
 
 use crate::files::{self, INSTALLED};
+use crate::overlay::settings_of;
 
 /// The directory with the stamp: an empty file that exists while the configuration's `podCIDRs` are valid.
 ///
@@ -27,7 +28,8 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
     // COMPAT(0.3.0): the manifests of earlier releases do not mount the directory.
-    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf {
+    // COMPAT(0.3.0): after a rollback, that release would take a stamp in an overlay for a changed podCIDR.
+    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && settings_of(&wanted).is_none() {
         let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
         files::write(&stamp, "", Access::Public)?;
@@ -52,8 +54,8 @@ pub fn remove() -> anyhow::Result<()> {
 fn stamp_name(ranges: &Value) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
     for set in ranges.as_array().into_iter().flatten() {
-        let start = set[0]["rangeStart"].as_str().or(set[0]["subnet"].as_str()).unwrap_or_default();
-        name += &format!("-{}", start.replace('/', "_"));
+        let subnet = set[0]["subnet"].as_str().unwrap_or_default();
+        name += &format!("-{}", subnet.replace('/', "_"));
     }
     name
 }
