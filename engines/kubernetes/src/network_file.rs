@@ -1,5 +1,6 @@
 //! Writes the node's CNI configuration. Other programs edit this file, too: Istio and Linkerd append their plugins.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use serde_json::Value;
@@ -48,6 +49,13 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED)?;
     remove_stamps_except("")
+}
+
+/// Fails if the stamp's directory was deleted on the node. Only a new container can mount it again.
+pub fn check_stamp_directory() -> anyhow::Result<()> {
+    let is_deleted = Path::new(STAMP_DIRECTORY).metadata().is_ok_and(|directory| directory.nlink() == 0);
+    anyhow::ensure!(!is_deleted, "{STAMP_DIRECTORY} was deleted on the node, so this container must restart");
+    Ok(())
 }
 
 /// Returns the stamp's name for the `ranges` of `host-local`. Users see the name in a pod's error while it is missing.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cnm_kubernetes::daemon::Daemon;
-use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::NodeEvent;
 use cnm_kubernetes::routed::metrics::Metrics;
 use cnm_kubernetes::routed::{RoutedNode, metrics};
 use cnm_kubernetes::settings::Settings;
+use cnm_kubernetes::{files, network_file};
 use futures_util::StreamExt;
 use kube::Client;
 use pod_routes::{NETWORK, Update};
@@ -60,6 +60,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         }
 
         policies.configure(node_state(&node));
+        network_file::check_stamp_directory()?;
         node.recheck_api(async || api::answers(client, &settings.node).await).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
