@@ -54,7 +54,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
     // No pod loses its isolation without this key, because the Kubernetes daemon adds the same routes.
-    OwnKey::new("ptp", "unreachableSubnets", Feature),
+    OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];
 

@@ -5,15 +5,21 @@
 //! nodes. Each has an `unreachable` route, which applies if no better route exists. The plugin `ptp` adds such routes
 //! too, because pods may start before the daemon after a boot.
 
+use std::path::Path;
+use std::{fs, io};
+
 use ipnet::IpNet;
 use linux::Linux;
 use model::{Change, Route};
+use system::file::{self, Access, Durability};
 
 use crate::configuration::NETWORK;
 use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
+/// The file from which the plugin `ptp` learns the subnets, for pods that start before the daemon.
+pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
 /// The prefix length of the largest subnet into which `podCIDRs` are merged. Merging also makes the addresses between
 /// them unreachable. If `podCIDRs` are assigned by hand, a larger gap could contain services or other machines.
 const SHORTEST_IPV4_PREFIX: u8 = 16;
@@ -104,6 +110,21 @@ pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[
     let outdated = existing.into_iter().filter(|route| !subnets.contains(&route.dst));
     let deletions = Vec::from_iter(outdated.cloned().map(Change::DeleteRoute));
     Ok(added + device::apply(kernel, &deletions)?)
+}
+
+/// Reads the subnets that [`save`] has written. They include the `podCIDRs` of deleted nodes.
+pub(crate) fn load() -> Vec<IpNet> {
+    fs::read_to_string(FILE).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+/// Writes the subnets to [`FILE`], unless it has them.
+pub(crate) fn save(subnets: &[IpNet]) -> io::Result<()> {
+    let text = String::from_iter(subnets.iter().map(|subnet| format!("{subnet}\n")));
+    if fs::read_to_string(FILE).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    let path = Path::new(FILE);
+    file::replace(path, &path.with_extension("new"), text.as_bytes(), Access::Public, Durability::Synced)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Route};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use problem::{Problem, Severity};
-use serde_json::{Value, json};
+use serde_json::Value;
 use system::log;
 
 use crate::configuration::configuration;
@@ -23,8 +23,6 @@ use crate::{accept, obstacles, pod_subnets, status};
 
 /// The smallest MTU with which a link can have IPv6.
 const IPV6_MIN_MTU: u32 = 1280;
-/// The key of the plugin `ptp` that lists the subnets of all pods.
-const POD_SUBNETS_KEY: &str = "unreachableSubnets";
 
 /// The operator's settings for the routed pod network.
 #[derive(Debug, Clone, Default)]
@@ -62,6 +60,7 @@ pub struct Router {
     table: PodTable,
     /// The subnets of all pods, as last computed or restored. They include the `podCIDRs` of deleted nodes.
     pod_subnets: Vec<IpNet>,
+    installed_pod_cidrs: Vec<IpNet>,
     wiring: Option<Wiring>,
     changes: usize,
 }
@@ -93,12 +92,12 @@ pub struct Wiring {
 }
 
 impl Wiring {
-    /// Returns this node's CNI configuration list. It names the subnets of all pods, so that a pod that starts before
-    /// the daemon cannot send to them by the default route.
+    /// Returns this node's CNI configuration list. It names the file with the subnets of all pods, so that a pod that
+    /// starts before the daemon cannot send to them by the default route.
     #[must_use]
     pub fn configuration(&self) -> Value {
         let mut list = configuration(&self.pod_cidrs, self.mtu);
-        list["plugins"][0][POD_SUBNETS_KEY] = json!(self.pod_subnets);
+        list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
         list
     }
 }
@@ -133,14 +132,21 @@ impl Router {
     /// # Errors
     /// If the kernel has no nf_tables.
     pub fn new(settings: Settings, nodes: Nodes) -> anyhow::Result<Self> {
-        Ok(Self { settings, nodes, table: PodTable::open()?, pod_subnets: Vec::new(), wiring: None, changes: 0 })
+        Ok(Self {
+            settings,
+            nodes,
+            table: PodTable::open()?,
+            pod_subnets: pod_subnets::load(),
+            installed_pod_cidrs: Vec::new(),
+            wiring: None,
+            changes: 0,
+        })
     }
 
-    /// Reads the subnets of all pods from the node's CNI configuration list. After a boot, only that list knows the
-    /// `podCIDRs` of deleted nodes. Call this before the first [`Router::synchronize`].
-    pub fn restore_pod_subnets(&mut self, list: &Value) {
-        let subnets = list["plugins"][0][POD_SUBNETS_KEY].as_array().into_iter().flatten();
-        self.pod_subnets = subnets.filter_map(|subnet| Some(subnet.as_str()?.parse::<IpNet>().ok()?.trunc())).collect();
+    /// Tells the router which `podCIDRs` the node has used so far, by the node's installed CNI configuration list.
+    pub fn note_installed(&mut self, list: &Value) {
+        let ranges = list["plugins"][0]["ipam"]["ranges"].as_array().into_iter().flatten();
+        self.installed_pod_cidrs = ranges.filter_map(|set| set[0]["subnet"].as_str()?.parse().ok()).collect();
     }
 
     /// Returns all nodes of the cluster, including this node.
@@ -248,7 +254,7 @@ impl Router {
         let assigned = kernel.all_addresses(Netns::Host)?;
         let main_routes = RoutingTable::open()?.main_routes()?;
         let underlay = Underlay::new(&local, &self.nodes, &assigned, &main_routes);
-        let mut problems = check_pod_cidrs(kernel, &local, &underlay)?;
+        let mut problems = check_pod_cidrs(kernel, &local, &underlay, &self.installed_pod_cidrs)?;
         // Add the `unreachable` routes first, so that they exist even if the tunnel cannot be created.
         self.synchronize_pod_subnets(kernel, &local, &underlay, &main_routes)?;
 
@@ -303,14 +309,10 @@ impl Router {
         underlay: &Underlay,
         main_routes: &[Route],
     ) -> anyhow::Result<()> {
-        let mut previous = std::mem::take(&mut self.pod_subnets);
-        if previous.is_empty() {
-            let routes = main_routes.iter().filter(|route| pod_subnets::is_pod_subnet_route(route));
-            previous.extend(routes.map(|route| route.dst));
-        }
+        let previous = std::mem::take(&mut self.pod_subnets);
         self.pod_subnets = pod_subnets::plan(local, &self.nodes, underlay, previous);
         self.changes += pod_subnets::synchronize(kernel, &self.pod_subnets, main_routes)?;
-        Ok(())
+        pod_subnets::save(&self.pod_subnets).with_context(|| format!("write {}", pod_subnets::FILE))
     }
 
     /// Decides what this node advertises, and how it reaches each other node.
@@ -418,11 +420,21 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
 /// Refuses a `podCIDR` of this node that overlaps the underlay, because its gateway address may belong to a router.
 ///
 /// A `podCIDR` that is already in use is only reported, so that the node's running pods stay connected.
-fn check_pod_cidrs(kernel: &mut Linux, local: &Node, underlay: &Underlay) -> anyhow::Result<Vec<Problem>> {
+fn check_pod_cidrs(
+    kernel: &mut Linux,
+    local: &Node,
+    underlay: &Underlay,
+    installed: &[IpNet],
+) -> anyhow::Result<Vec<Problem>> {
     let mut problems = Vec::new();
     for &pod_cidr in &local.pod_cidrs {
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
+        // COMPAT(0.3.0): that release accepted a podCIDR inside a wider LAN, and such clusters work.
+        if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
+            problems.push(overlap.to_warning());
+            continue;
+        }
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }
@@ -449,6 +461,8 @@ pub fn remove() -> anyhow::Result<()> {
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;
     crate::policies::remove()?;
-    system::file::remove(SOCKET.as_ref()).with_context(|| format!("delete {SOCKET}"))?;
-    system::file::remove(status::FILE.as_ref()).with_context(|| format!("delete {}", status::FILE))
+    for file in [SOCKET, pod_subnets::FILE, status::FILE] {
+        system::file::remove(file.as_ref()).with_context(|| format!("delete {file}"))?;
+    }
+    Ok(())
 }

@@ -25,7 +25,12 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes' own network uses", self.pod_cidr, self.network)
     }
 
-    /// Describes the overlap on a node that already uses the `podCIDR`.
+    /// Describes the overlap on a node that keeps the `podCIDR` permanently.
+    pub(crate) fn to_warning(&self) -> Problem {
+        Problem::warning(self.message(), "keep other machines out of the cluster's --cluster-cidr")
+    }
+
+    /// Describes the overlap on a node that keeps the `podCIDR` until its next boot.
     pub(crate) fn to_problem(&self) -> Problem {
         Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
     }

@@ -227,6 +227,9 @@ fn a_first_file_that_delegates_to_cnm_is_a_fault_only_if_its_pods_get_something_
 
     let thin = json!({"name": "multus", "type": "multus", "delegates": [node.network()]});
     node.host.write_file(MULTUS, thin.to_string());
+    // The copy stays valid while the cluster grows.
+    let other = Node { pod_cidrs: vec!["10.244.70.0/24".parse().unwrap()], ..Node::default() };
+    node.send(NodeEvent::One("other".into(), Some(other)));
     assert_eq!(node.run_round(), []);
     node.change_pod_cidr("10.244.9.0/24");
     assert_unready(&node.run_round(), "with another podCIDR");
@@ -283,4 +286,18 @@ fn a_path_that_drops_large_packets_is_reported() {
     assert_unready(&first.run_round(), "drops packets of the pods' full MTU");
     second.host.run("iptables -F INPUT");
     assert_eq!(first.run_round(), []);
+}
+
+#[test]
+fn a_pod_cidr_inside_a_wider_lan_is_refused_unless_the_node_has_used_it() {
+    let lan_host = Host::new();
+    let lan = Lan::new(&lan_host);
+    let mut node = TestNode::listed(&lan, 1);
+    node.host.run("ip address add 10.244.200.9/16 dev eth0");
+    assert_unready(&node.run_round(), "overlaps");
+
+    node.host.write_file(files::INSTALLED, pod_routes::configuration(&node.object.pod_cidrs, 1450).to_string());
+    node.run_round();
+    let problems = node.run_round();
+    assert!(problems.len() == 1 && problems[0].is_warning() && problems[0].msg.contains("overlaps"), "{problems:?}");
 }

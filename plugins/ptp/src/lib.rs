@@ -38,8 +38,8 @@ impl Driver for Ptp {
     const TYPE: &'static str = "ptp";
     const HELP: &'static str = "\
 ptp: a veth pair between each container and the host, without a bridge; the host routes between them.
-Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnets, ipam (required), dns";
-    const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnets"];
+Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, ipam (required), dns";
+    const KEYS: &'static [&'static str] = &["ipMasq", "ipMasqBackend", "mtu", "unreachableSubnetsFile"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
@@ -124,16 +124,18 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnets, ipam 
     }
 }
 
-/// Reads the key `unreachableSubnets`. Only ADD uses it: the subnets change with the nodes of a Kubernetes cluster, so
-/// the saved configuration of a running container may have outdated subnets.
+/// Reads the subnets in the file that the key `unreachableSubnetsFile` names. Only ADD uses them, so that the other
+/// verbs work without the file.
 fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
-    let mut subnets = Vec::new();
-    if request.command == Command::Add {
-        for subnet in request.conf().list("unreachableSubnets")? {
-            subnets.push(subnet.as_cidr()?);
-        }
+    if request.command != Command::Add {
+        return Ok(Vec::new());
     }
-    Ok(subnets)
+    let conf = request.conf();
+    let Some(key) = conf.get("unreachableSubnetsFile")? else { return Ok(Vec::new()) };
+    let path = key.as_str()?;
+    let text = std::fs::read_to_string(path).map_err(|error| Error::io("read", path, error))?;
+    let parse = |word: &str| word.parse().map_err(|_| Error::config(format!("{path}: {word:?} is not a subnet")));
+    text.split_whitespace().map(parse).collect()
 }
 
 /// Returns the resources of the container's end of the veth pair. Only the gateway is on-link; the rest of the subnet

@@ -7,6 +7,8 @@ use pod_routes::{Mode, Router, Settings};
 
 use crate::cluster::{Cluster, node, start_pod};
 
+const SUBNETS_FILE: &str = "/var/lib/cni/cnm-pod-subnets";
+
 /// Sends datagrams to a pod of the node `number`. Returns for IPv4 and IPv6 whether the switch sees the pod's address.
 pub(crate) fn leaks(lan: &Lan, sender: &Namespace, number: u8) -> [bool; 2] {
     let mut capture = lan.switch.capture();
@@ -42,19 +44,20 @@ pub(crate) fn assert_nothing_leaks(mode: Mode) {
         assert_eq!(leaks(lan, &machine.pod, number), [false; 2], "a deleted node, without a firewall");
     }
 
+    let saved_subnets = machine.host.run(&format!("cat {SUBNETS_FILE}"));
     let rebooted = Host::new();
+    rebooted.write_file(SUBNETS_FILE, &saved_subnets);
     lan.connect(&rebooted, 111);
     rebooted.ip_batch(&["route add default via 10.1.2.1", "route add default via fd00:1:2::1"]);
     let pod = start_pod(&rebooted, &machine.router, "early");
     assert_eq!(leaks(lan, &pod, 2), [false; 2], "a pod that starts before the daemon");
 
-    let list = machine.router.wiring().unwrap().configuration();
     let nodes = machine.router.nodes().clone();
     machine.host.enter(pod_routes::remove).unwrap();
+    machine.host.write_file(SUBNETS_FILE, &saved_subnets);
     machine.router = machine.host.enter(|| Router::new(settings, nodes)).unwrap();
-    machine.router.restore_pod_subnets(&list);
     machine.synchronize();
-    assert_eq!(leaks(lan, &machine.pod, 9), [false; 2], "a deleted node that only the network file knows");
+    assert_eq!(leaks(lan, &machine.pod, 9), [false; 2], "a deleted node that only the file knows");
 }
 
 #[test]

@@ -97,7 +97,6 @@ impl RoutedNode {
                     let network_policy = self.settings.network_policy_among(&nodes).unwrap_or_else(is_new_or_enforcing);
                     self.enforcement = if network_policy { Enforcement::On } else { Enforcement::Off };
                     self.router.set_settings(pod_routes::Settings { mode, network_policy, ..self.settings.routed() });
-                    self.router.restore_pod_subnets(&files::installed().unwrap_or_default());
                 }
                 self.router.set_nodes(nodes);
                 self.has_nodes = true;
@@ -171,6 +170,7 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
+            self.router.note_installed(&files::installed().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
                 // With an earlier file, the next pod would still give the node the podCIDR's gateway address.
