@@ -4,6 +4,7 @@
 mod forwarding;
 pub mod metrics;
 mod ping;
+mod plugins;
 mod pods;
 mod preceding_file;
 mod probes;

@@ -35,7 +35,13 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
         return Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")));
     }
 
-    let Some(copy) = find_copy(&content).filter(|copy| merge(copy, configuration) != **copy) else { return Ok(None) };
+    let Some(copy) = find_copy(&content) else { return Ok(None) };
+    let mut updated = merge(copy, configuration);
+    // Multus has an option to give its copy another CNI version.
+    updated["cniVersion"] = copy["cniVersion"].clone();
+    if updated == *copy {
+        return Ok(None);
+    }
     let msg = format!("new pods get an outdated copy of cnm's network from {}", file.display());
     let ranges = "/plugins/0/ipam/ranges";
     if copy.pointer(ranges) != configuration.pointer(ranges) {
@@ -53,13 +59,17 @@ fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>>
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
 
+    // Another project's ptp chooses other interface names. Its pods are known only by the results that Multus saves.
+    let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut answer = None;
     for pod in cache.read_network(network).unwrap_or_default().attachments {
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;
         }
         let veth = Owner::new(NETWORK, &pod.container_id, &pod.ifname).host_link();
-        if host.link(Netns::Host, &LinkName::Name(veth))?.is_some() {
+        if host.link(Netns::Host, &LinkName::Name(veth))?.is_some()
+            || delegated.iter().any(|other| other.container_id == pod.container_id)
+        {
             return Ok(Some(true));
         }
         answer = Some(false);

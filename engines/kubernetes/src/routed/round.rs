@@ -19,8 +19,8 @@ use system::log;
 use super::forwarding::Forwarding;
 use super::metrics::Metrics;
 use super::pods::Pods;
-use super::preceding_file;
 use super::probes::Probes;
+use super::{plugins, preceding_file};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::overlay::settings_of;
@@ -194,6 +194,7 @@ impl RoutedNode {
 
         if start >= self.pod_visit.due {
             let mut problems = self.pods.visit(&wiring.pod_cidrs, wiring.mtu)?;
+            problems.extend(plugins::examine(&configuration, &wiring.advertisement));
             problems.extend(self.check_forwarding());
             self.pod_visit = PeriodicStep { problems, due: Instant::now() + PODS_INTERVAL };
         }
