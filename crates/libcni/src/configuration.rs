@@ -251,7 +251,8 @@ impl Directory {
         match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
             (true, false) => *earlier = network,
             (false, true) => {}
-            _ if is_extended_copy => {}
+            // Keep the original, so that `cnm network rm` does not delete Istio's file.
+            _ if is_extended_copy => *earlier = network,
             _ => {
                 self.invalid_files.push((network.file, format!("an earlier file defines the network {}", network.name)))
             }
