@@ -42,8 +42,8 @@ pub enum Condition {
     NamedPort(Protocol, String),
     /// The peer's address is in one of these ranges.
     AddressRanges(Vec<(IpAddr, IpAddr)>),
-    /// The destination port is in one of these ranges.
-    PortRanges(Vec<(Protocol, u16, u16)>),
+    /// The connection has this protocol, and its destination port is in one of these ranges.
+    PortRanges(Protocol, Vec<(u16, u16)>),
 }
 
 /// An address that meets a condition. The port is 0 except for [`Condition::NamedPort`].

@@ -157,24 +157,23 @@ fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
     }
 
     let mut ports = Vec::new();
-    let mut numbered = Vec::new();
+    let mut numbered: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for entry in items(list) {
         let protocol =
             parse_protocol(&entry["protocol"]).with_context(|| format!("{entry} has an unknown protocol"))?;
         match &entry["port"] {
-            Value::Null => numbered.push(((protocol, 0), (protocol, u16::MAX))),
+            Value::Null => numbered.entry(protocol).or_default().push((0, u16::MAX)),
             Value::String(name) => ports.push(Ports::Named(PortName { protocol, name: name.clone() })),
             number => {
                 let first = parse_port(number).with_context(|| format!("{number} is not a port"))?;
                 let last = parse_port(&entry["endPort"]).unwrap_or(first);
                 ensure!(first <= last, "endPort {last} is lower than port {first}");
-                numbered.push(((protocol, first), (protocol, last)));
+                numbered.entry(protocol).or_default().push((first, last));
             }
         }
     }
-    if !numbered.is_empty() {
-        let merged = ranges::merge(numbered).into_iter().map(|((protocol, first), (_, last))| (protocol, first, last));
-        ports.push(Ports::Numbered(Condition::PortRanges(merged.collect())));
+    for (protocol, port_ranges) in numbered {
+        ports.push(Ports::Numbered(Condition::PortRanges(protocol, ranges::merge(port_ranges))));
     }
     Ok(ports)
 }

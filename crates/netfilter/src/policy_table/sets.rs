@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
+use model::Family;
 use model::pod_policy::{Condition, Direction, Member, Ruleset};
-use model::{Family, Protocol};
 
 use super::layout::TABLE;
 use crate::nftables::definition::set;
@@ -28,12 +28,13 @@ impl ConditionSets {
                 (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
                 (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
                 (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // The module `wire` writes ranges only for keys of several parts, so all protocols are a second part.
-                (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4, DataType::Protocol]),
-                (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6, DataType::Protocol]),
-                (Condition::PortRanges(_), _) => ("ports", &[DataType::Protocol, Port]),
+                // The module `wire` writes ranges only for keys of several parts, so the key has its field twice.
+                // The protocol cannot be a part: new kernels refuse such a rule when nft 1.0.6 loads a saved ruleset.
+                (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
+                (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
+                (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
             };
-            let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(_));
+            let intervals = matches!(condition, Condition::AddressRanges(_) | Condition::PortRanges(..));
             intern(format!("{prefix}_{number}"), |name| Set { table: TABLE, intervals, ..set(name, key) })
         });
         Self { number, by_family }
@@ -65,11 +66,12 @@ impl ConditionSets {
                 Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))
             }
             Condition::AddressRanges(ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
-                let key = |address, protocol| Key::default().address(address).bytes(&[protocol]);
-                range(self.set_for(first), key(first, 0), key(last, u8::MAX))
+                let key = |address| Key::default().address(address).address(address);
+                range(self.set_for(first), key(first), key(last))
             })),
-            Condition::PortRanges(ranges) => Box::new(ranges.iter().map(move |&(protocol, first, last)| {
-                range(self.by_family[0], port_key(protocol, first), port_key(protocol, last))
+            Condition::PortRanges(_, ranges) => Box::new(ranges.iter().map(move |&(first, last)| {
+                let key = |port: u16| Key::default().bytes(&port.to_be_bytes()).bytes(&port.to_be_bytes());
+                range(self.by_family[0], key(first), key(last))
             })),
         }
     }
@@ -83,14 +85,10 @@ impl ConditionSets {
             Condition::NamedPort(protocol, _) => {
                 rule.l4proto(protocol.number()).lookup(&[Selector::daddr(family), Selector::DPORT], set)
             }
-            Condition::AddressRanges(_) => rule.lookup(&[peer, Selector::L4PROTO], set),
-            Condition::PortRanges(_) => rule.lookup(&[Selector::L4PROTO, Selector::DPORT], set),
+            Condition::AddressRanges(_) => rule.lookup(&[peer; 2], set),
+            Condition::PortRanges(protocol, _) => rule.l4proto(protocol.number()).lookup(&[Selector::DPORT; 2], set),
         }
     }
-}
-
-fn port_key(protocol: Protocol, port: u16) -> Key {
-    Key::default().bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
 /// Returns the conditions that the filters use.
