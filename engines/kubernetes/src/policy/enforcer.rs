@@ -237,6 +237,7 @@ impl Enforcer {
         }
 
         ensure!(self.needs_pods() && self.has_all_objects(), "cnm's pod is still reading the policies and pods");
+        ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod has lost the API");
         let sandbox = self.cluster.sandbox(link).context("cnm's pod does not see the plugin's files in /run/cnm")?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
         if verb == ADMIT {

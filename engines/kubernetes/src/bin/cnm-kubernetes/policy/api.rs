@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
-use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
 use serde_json::json;
@@ -24,6 +23,8 @@ use tokio::time::sleep;
 use crate::api::watch_config;
 
 const PAGE_SIZE: u32 = 200;
+/// The pause after an error. It does not grow, because new pods would be open while the watch sleeps after an outage.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a watch must be free of errors before the API is asked whether it has recovered.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
@@ -46,13 +47,16 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
     // Policies are listed in one page, so that the kernel never gets a mixture of an old and a new list.
     let config = watcher::Config { page_size: (kind != Kind::Policy).then_some(PAGE_SIZE), ..watch_config(None) };
     let api = Api::all_with(client.clone(), &resource);
-    let events = watcher(api.clone(), config).default_backoff().boxed();
+    let events = watcher(api.clone(), config).boxed();
     let watch = Watch { api, events, listed: BTreeSet::new(), has_failed: false };
     stream::unfold(watch, move |mut watch| async move { Some(((kind, watch.next().await?), watch)) }).boxed()
 }
 
 impl Watch {
     async fn next(&mut self) -> Option<ObjectEvent> {
+        if self.has_failed {
+            sleep(RETRY_PAUSE).await;
+        }
         loop {
             let event = tokio::select! {
                 event = self.events.next() => event?,
