@@ -136,12 +136,21 @@ impl Conntrack {
     /// Deletes all TCP, UDP and SCTP connections whose client or server has one of these addresses.
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
         let wanted = |flow: &Flow| addresses.contains(&flow.from) || addresses.contains(&flow.reply_source.0);
+        let flows = self.dump_all(|flow| Some(flow).filter(wanted))?;
+        self.delete(&flows)
+    }
+
+    /// Returns the addresses of the clients and servers of all TCP, UDP and SCTP connections.
+    pub fn addresses(&mut self) -> Result<BTreeSet<IpAddr>, KernelError> {
+        Ok(self.dump_all(|flow| Some([flow.from, flow.reply_source.0]))?.into_iter().flatten().collect())
+    }
+
+    fn dump_all<T>(&mut self, select: impl Fn(Flow) -> Option<T>) -> Result<Vec<T>, KernelError> {
         let of_all_families = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &[0; HEADER]);
         };
-        let each = |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(read(&message).filter(wanted));
-        let flows = self.socket.dump(of_all_families, each);
-        self.delete(&flows.map_err(|refusal| refused("list the tracked connections", refusal))?)
+        let each = |selected: &mut Vec<T>, message: Message<'_>| selected.extend(read(&message).and_then(&select));
+        self.socket.dump(of_all_families, each).map_err(|refusal| refused("list the tracked connections", refusal))
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.

@@ -76,6 +76,9 @@ pub struct Enforcer {
     /// Whether the next synchronization must also update the namespaces' files, and look for sandboxes.
     needs_scan: bool,
     next_inspection: Instant,
+    /// The addresses that had tracked connections when the first pod was admitted. Later pods with other addresses are
+    /// spared a pass over all connections.
+    used_earlier: Option<BTreeSet<IpAddr>>,
     pod_with_foreign_plugin: Option<ObjectName>,
 }
 
@@ -92,6 +95,7 @@ impl Enforcer {
             error: None,
             needs_scan: true,
             next_inspection: Instant::now(),
+            used_earlier: None,
             pod_with_foreign_plugin: None,
         })
     }
@@ -167,6 +171,7 @@ impl Enforcer {
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
         self.translator.update(&mut self.cluster);
+        self.used_earlier = None;
         self.pod_with_foreign_plugin = None;
     }
 
@@ -241,9 +246,19 @@ impl Enforcer {
         let sandbox = self.cluster.sandbox(link).context("cnm's pod does not see the plugin's files in /run/cnm")?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
         if verb == ADMIT {
-            // The previous pod with these addresses may have ended while this process was not running.
-            let addresses = sandbox.addresses.clone();
-            self.cluster.released.extend(addresses);
+            self.delete_inherited_connections(&sandbox.addresses.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the connections that an earlier pod with these addresses has left, also if this process never saw it.
+    fn delete_inherited_connections(&mut self, addresses: &[IpAddr]) -> anyhow::Result<()> {
+        let used_earlier = match &mut self.used_earlier {
+            Some(addresses) => addresses,
+            None => self.used_earlier.insert(Conntrack::open()?.addresses()?),
+        };
+        self.cluster.released.extend(addresses.iter().filter(|address| used_earlier.remove(address)));
+        if addresses.iter().any(|address| self.cluster.released.contains(address)) {
             self.delete_old_connections()?;
         }
         Ok(())
