@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use linux::Linux;
 use linux::routing_table::RoutingTable;
@@ -32,7 +33,11 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     // A record is written before its interface is created, so read the records last.
     let mut found = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
-        let addresses = addresses_by_link.remove(&link.index).unwrap_or_default();
+        // A pod keeps its addresses, and so its connections, while a deleted route waits for its repair.
+        let mut addresses = addresses_by_link.remove(&link.index).unwrap_or_default();
+        addresses.extend(cluster.sandbox(&link.name).into_iter().flat_map(|known| &known.addresses));
+        addresses.sort_unstable();
+        addresses.dedup();
         if let Some(sandbox) = found.by_link.get_mut(&link.name) {
             sandbox.addresses = addresses;
             continue;
@@ -47,7 +52,22 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         }
         found.by_link.insert(link.name, Sandbox { pod: pod.clone(), addresses });
     }
+
+    for (link, sandbox) in &found.by_link {
+        if sandbox.addresses.is_empty() && !cluster.has_pod(&sandbox.pod) {
+            delete_abandoned_record(link)?;
+        }
+    }
     Ok(found)
+}
+
+/// Deletes the record of a pod that has ended without a DEL of cnm's plugin. A young record stays, because its ADD may
+/// still be waiting.
+fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
+    const MIN_AGE: Duration = Duration::from_secs(300);
+    let path = Path::new(RECORDS).join(format!("{RECORD_PREFIX}{link}"));
+    let age = path.metadata().and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
+    if age > Some(MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
 }
 
 /// Each pod's interface has the node's gateway address, and for IPv6 the kernel adds a route to that address.
