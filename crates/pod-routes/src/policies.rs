@@ -26,9 +26,20 @@ pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     obsolete.iter().try_for_each(|name| file::remove(&directory.join(name)))
 }
 
-/// Whether this node has written its list of namespaces, which it does only if it enforces policies.
+/// Marks the list of namespaces as outdated until it is written again. The plugin still uses it meanwhile.
+pub fn mark_outdated() -> std::io::Result<()> {
+    file::remove(&Path::new(NAMESPACES).join(COMPLETE))
+}
+
+/// Whether this node has enforced policies so far.
 #[must_use]
 pub fn has_namespace_list() -> bool {
+    Path::new(NAMESPACES).exists()
+}
+
+/// Whether the list of namespaces was written after [`mark_outdated`].
+#[must_use]
+pub fn is_list_current() -> bool {
     Path::new(NAMESPACES).join(COMPLETE).exists()
 }
 

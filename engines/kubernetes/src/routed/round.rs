@@ -69,8 +69,9 @@ pub struct RoutedNode {
 }
 
 impl RoutedNode {
-    /// Creates the state. Nothing on the node changes before the first round.
+    /// Creates the state. Nothing in the kernel changes before the first round.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
+        policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
             settings,
@@ -182,12 +183,9 @@ impl RoutedNode {
         }
         let wiring = self.router.wiring().context("the node has no routes")?;
         let configuration = wiring.configuration();
-        if self.enforcement == Enforcement::On && !policies::has_namespace_list() && files::installed().is_none() {
-            // The plugin does not know yet which pods must wait for their rules, so no pod may start.
-            return Ok(vec![Problem::critical(
-                "the node gets its pod network when it has read the NetworkPolicies",
-                "",
-            )]);
+        if self.enforcement == Enforcement::On && !self.has_network && !policies::is_list_current() {
+            // The file would let pods start, but the plugin does not know yet which of them must wait for their rules.
+            return Ok(vec![Problem::critical("the node has not read the NetworkPolicies yet", "")]);
         }
         network_file::install(configuration.clone())?;
         self.has_network = true;
