@@ -5,6 +5,11 @@
 mod cluster;
 mod daemon;
 mod generator;
+mod packets;
+mod pods;
 mod probes;
 mod seeded;
+mod shop;
 mod specification;
+mod table;
+mod translation;

@@ -1,0 +1,76 @@
+//! How pods begin and end.
+
+use cnm_tests::eventually;
+use model::pod_admission::{RECORD_PREFIX, RECORDS};
+use serde_json::json;
+
+use crate::cluster::{Machine, node_addresses, pod_addresses};
+use crate::shop::{PORT, Shop, assert_access, pod};
+
+fn count_records(machine: &Machine) -> usize {
+    machine.host.list_directory(RECORDS).iter().filter(|name| name.starts_with(RECORD_PREFIX)).count()
+}
+
+#[test]
+fn without_the_daemon_add_fails_only_in_a_namespace_with_a_policy() {
+    const TRY_AGAIN: u64 = 11;
+    let mut shop = Shop::new(1);
+    shop.cluster.nodes[0].daemon = None;
+    shop.assert_access([true, false]);
+
+    let mut object = pod("free");
+    object["metadata"]["namespace"] = "other".into();
+    let free = shop.cluster.start_pod(object, 0, 5);
+    assert_access(&free, (free.addresses, PORT), &[(&shop.stranger.sandbox, true)]);
+
+    let refused = shop.cluster.schedule(pod("refused"), 0, 6);
+    shop.cluster.call("ADD", &refused).run().fails_with(TRY_AGAIN, &["shop has a NetworkPolicy", "does not answer"]);
+    assert!(!refused.sandbox.run("ip link").contains("eth0"));
+
+    for pod in [&free, &refused, &shop.server] {
+        shop.cluster.delete_pod(pod);
+    }
+    assert_eq!(count_records(&shop.cluster.nodes[0]), 0);
+}
+
+#[test]
+fn add_waits_for_the_daemon_and_the_rules_hold_before_the_api_has_the_address() {
+    let mut shop = Shop::new(1);
+    shop.cluster.delete_pod(&shop.server);
+    shop.cluster.nodes[0].daemon = None;
+    shop.server = shop.cluster.schedule(pod("server"), 0, 5);
+
+    let add = shop.cluster.call("ADD", &shop.server).start();
+    eventually("ADD writes its record", || match count_records(&shop.cluster.nodes[0]) {
+        0 => Err("no record".into()),
+        _ => Ok(()),
+    });
+    assert!(!shop.server.sandbox.run("ip link").contains("eth0"));
+
+    shop.cluster.restart_daemon(0);
+    add.finish().succeeds();
+    shop.assert_access([true, false]);
+}
+
+#[test]
+fn an_ended_pod_does_not_lend_its_labels_to_its_address() {
+    let mut shop = Shop::new(1);
+    for (phase, is_allowed) in [("Succeeded", false), ("Running", true), ("Failed", false)] {
+        shop.client.object["status"]["phase"] = phase.into();
+        shop.cluster.apply(&shop.client.object);
+        shop.assert_access([is_allowed, false]);
+    }
+}
+
+#[test]
+fn a_pod_in_the_host_network_is_never_a_peer() {
+    let mut shop = Shop::new(1);
+    let mut object = pod("client");
+    let addresses = [node_addresses(1), pod_addresses(1, 1)].concat();
+    object["status"]["podIPs"] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+    for host_network in [false, true] {
+        object["spec"] = json!({"nodeName": "node1", "hostNetwork": host_network});
+        shop.cluster.apply(&object);
+        assert_access(&shop.server, (shop.server.addresses, PORT), &[(&shop.cluster.nodes[1].host, !host_network)]);
+    }
+}

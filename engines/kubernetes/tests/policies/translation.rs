@@ -1,0 +1,84 @@
+//! Compares the incremental translation with one from scratch. This needs no kernel.
+
+use std::collections::BTreeMap;
+
+use network_policy::{Cluster, PodId, Sandbox, Translator};
+use serde_json::{Value, json};
+
+use crate::cluster::{node_addresses, pod_addresses};
+use crate::daemon::{kind_of, name_of, parse};
+use crate::generator::{Generator, NAMESPACES};
+
+#[test]
+fn an_update_equals_a_new_translation_and_reports_each_change() {
+    for seed in 0..20 {
+        let mut generator = Generator::new(seed);
+        let mut cluster = Cluster::new("node0");
+        let mut sandboxes = BTreeMap::new();
+        let mut translator = Translator::default();
+        for step in 0..100 {
+            for _ in 0..=generator.random.below(3) {
+                change(&mut cluster, &mut sandboxes, &mut generator);
+            }
+            let mut previous = translator.ruleset().clone();
+            let changes = translator.update(&mut cluster);
+            let ruleset = translator.ruleset();
+            assert_eq!(ruleset, Translator::new(&cluster).ruleset(), "seed {seed}, step {step}");
+
+            assert_eq!(changes.has_other_filters, previous.filters != ruleset.filters);
+            let permits = previous.filters.keys().flat_map(|filter| &filter.permits);
+            let used = Vec::from_iter(permits.flat_map(|permit| &permit.conditions));
+            assert!(previous.members.keys().all(|condition| used.contains(&condition)), "a group has no set");
+            for (condition, member) in &changes.removed {
+                assert!(previous.members.get_mut(condition).unwrap().remove(member));
+            }
+            for (condition, member) in &changes.added {
+                assert!(previous.members.get_mut(condition).unwrap().insert(*member));
+            }
+            for (condition, members) in &previous.members {
+                assert!(ruleset.members.get(condition).is_none_or(|new| new == members), "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+fn change(cluster: &mut Cluster, sandboxes: &mut BTreeMap<String, Sandbox>, generator: &mut Generator) {
+    let object = match generator.random.below(10) {
+        0 => {
+            let gateways = pod_addresses(generator.random.below(2), 1).into_iter();
+            let pairs = gateways.zip(node_addresses(generator.random.below(2)));
+            return cluster.set_gateways(pairs.map(|(gateway, address)| (gateway, vec![address])).collect());
+        }
+        1 | 2 => {
+            let last = 2 + generator.random.below(4);
+            let pod = PodId { name: name_of(&random_pod(generator)), uid: generator.random.choose(&["", "a"]).into() };
+            let addresses = pod_addresses(0, last)[..generator.random.below(3)].to_vec();
+            sandboxes.remove(&format!("veth{}", generator.random.below(12)));
+            sandboxes.insert(format!("veth{last}"), Sandbox { pod, addresses });
+            return cluster.set_sandboxes(sandboxes.clone());
+        }
+        3 => {
+            let name = generator.random.choose(&NAMESPACES);
+            generator.namespace(name)
+        }
+        4 | 5 => generator.policy(),
+        _ => random_pod(generator),
+    };
+    let content = if generator.random.below(5) == 0 { None } else { Some(parse(&object)) };
+    cluster.set(kind_of(&object), &name_of(&object), content.as_deref());
+}
+
+/// Returns a pod that often has the name or the addresses of another one.
+fn random_pod(generator: &mut Generator) -> Value {
+    let name = generator.random.choose(&["one", "two", "three"]);
+    let mut pod = generator.pod(name);
+    let random = &mut generator.random;
+    let node = random.below(2);
+    pod["metadata"]["uid"] = random.choose(&["a", "a", "b"]).into();
+    pod["spec"]["nodeName"] = format!("node{node}").into();
+    pod["status"]["phase"] = random.choose(&["Pending", "Running", "Running", "Failed"]).into();
+    if pod["status"]["phase"] != "Pending" {
+        pod["status"]["podIPs"] = json!(pod_addresses(node, 2 + random.below(3)).map(|ip| json!({"ip": ip})));
+    }
+    pod
+}
