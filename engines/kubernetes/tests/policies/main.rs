@@ -13,3 +13,4 @@ mod shop;
 mod specification;
 mod table;
 mod translation;
+mod vm;
