@@ -148,3 +148,13 @@ fn plugins_in_the_directory_of_the_network_are_appended() {
     assert_eq!(saved.plugins, network.plugins);
     assert!(String::from_utf8(saved.bytes).unwrap().contains(r#""x":1"#));
 }
+
+#[test]
+fn a_copy_with_an_additional_plugin_does_not_hide_its_original() {
+    let copy = parse_list(r#"{"name":"pods","plugins":[{"type":"ptp"},{"type":"istio-cni"}]}"#).unwrap();
+    let original = parse_list(r#"{"name":"pods","plugins":[{"type":"ptp"}]}"#).unwrap();
+    let mut directory = Directory::default();
+    directory.add_network(copy);
+    directory.add_network(original.clone());
+    assert_eq!((directory.networks, directory.invalid_files), (vec![original], Vec::new()));
+}
