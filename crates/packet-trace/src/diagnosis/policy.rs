@@ -29,7 +29,7 @@ pub(super) fn explain_refusal(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
         return Ok(None);
     };
     let direction = decision.direction;
-    let text = format!("{}, and no {direction} rule allows the connection", describe_isolation(&decision));
+    let text = format!("a policy: {}, and no {direction} rule allows the connection", describe_isolation(&decision));
     let advice = format!("add an {direction} rule for this connection to a policy that selects the pod");
     Ok(Some(Cause::new(CauseKind::Firewall, text).with_advice(advice)))
 }
