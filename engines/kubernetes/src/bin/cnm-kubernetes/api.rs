@@ -23,7 +23,7 @@ const ANNOTATION: &str = "cnm.dev/pod-network";
 const PAGE_SIZE: u32 = 50;
 /// The timeout of a watch request, in seconds. The API server ends the request after this time, so a connection that
 /// stays silent for longer must be broken.
-const WATCH_SECONDS: u32 = 30;
+const WATCH_SECONDS: u32 = 50;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the client of the Kubernetes API.

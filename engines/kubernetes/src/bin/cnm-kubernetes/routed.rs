@@ -26,6 +26,9 @@ use crate::policy::{NodeState, PolicyThread};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long reconciliation is delayed after a node has changed, so that one pass handles a burst of changes.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
+/// After this time without an event, the daemon asks whether the API still answers. A watch on a path that drops
+/// packets needs more than a minute to fail.
+const MAX_API_SILENCE: Duration = Duration::from_secs(25);
 
 /// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Signal) -> anyhow::Result<()> {
@@ -38,6 +41,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let mut events = api::watch_nodes(client, None);
     let policies = PolicyThread::start(settings)?;
     let mut reporter = Reporter::default();
+    let mut last_contact = Instant::now();
     let mut previous_address = None;
     let mut next_round = Instant::now() + INTERVAL;
 
@@ -46,6 +50,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             _ = terminate.recv() => break,
             error = watcher.failure() => return Err(error),
             Some(event) = events.next() => {
+                last_contact = Instant::now();
                 // `handle` applies most changes at once. The remaining changes need a round, which is then run early.
                 let is_list = matches!(event, Ok(NodeEvent::All(_)));
                 if node.handle(event) == Update::NeedsFullSync {
@@ -61,7 +66,14 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
 
         policies.configure(node_state(&node));
         network_file::check_stamp_directory()?;
-        node.recheck_api(async || api::answers(client, &settings.node).await).await;
+        let api_answers = async || api::answers(client, &settings.node).await;
+        if last_contact.elapsed() > MAX_API_SILENCE {
+            last_contact = Instant::now();
+            if !api_answers().await {
+                node.handle(Err(anyhow::anyhow!("it does not answer")));
+            }
+        }
+        node.recheck_api(api_answers).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
             && let Err(error) = watcher.start()
