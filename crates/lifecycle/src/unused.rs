@@ -57,7 +57,7 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
 fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {
-        // Also delete the shared firewall rules. Some networks, such as ingress overlays, keep them after the last DEL.
+        // Some networks, such as ingress overlays, still have their shared firewall rules after the last DEL.
         kernel.firewall().remove_shared(network)?;
         rule::delete_all(kernel, network)?;
         unreachable::delete_all(kernel, network)?;

@@ -377,7 +377,7 @@ fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -
     let prefix = format!("dnat name: {network:?} id: \"");
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
-        // Also check that the rule jumps to the container's chain: another program's rule may have a similar comment.
+        // Another program's rule may have a similar comment, so the rule must jump to the container's chain.
         Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&chain_of(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;

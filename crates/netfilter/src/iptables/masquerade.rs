@@ -58,7 +58,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
     }
     let is_for = |rule: &Rule, address: &IpNet| {
         let source = rule.source.as_ref().map(|source| source.value);
-        // Also match the address's subnet, which old versions of the reference plugin write as the rule's source.
+        // The rule's source is the address, or its subnet if an old version of the reference plugin wrote the rule.
         source == Some(address.addr().into()) || source == Some(address.trunc())
     };
 
@@ -91,7 +91,7 @@ fn unused_chains(
     for listed in tables.all_rules(NAT, &|rule| container(rule).is_some_and(|id| !keep(&id)))? {
         let id = container(&listed.rule).unwrap_or_default();
         let chain = Owner::new(network, id, "").masquerade_chain();
-        // Also check the chain name: another program's rule may have a similar comment.
+        // Another program's rule may have a similar comment, so require the name of the container's chain.
         if listed.chain == chain || listed.rule.jump() == Some(&chain) {
             chains.insert(chain);
         }

@@ -101,7 +101,7 @@ impl Overlay {
         let mut rules = accepted.map(|(rule, reason)| rule.verdict(Verdict::Return).comment(reason)).to_vec();
         let to_this_host = Rule::default().daddr_local().verdict(Verdict::Drop);
         rules.push(to_this_host.comment("others would send frames into the overlay"));
-        // Also drop VXLAN packets that this host would forward to the overlay's other hosts, for example from a
+        // Drop the VXLAN packets that this host would forward to the overlay's other hosts, for example from a
         // container. Masquerading would give them this host's address, which the other hosts trust.
         for (family, set) in [(Family::V4, hosts4), (Family::V6, hosts6)] {
             let to_host = Rule::default().family(family).lookup(&[Selector::daddr(family)], set);

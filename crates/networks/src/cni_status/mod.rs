@@ -44,7 +44,7 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     for plugin in &network.plugins {
         match request_of_1_1_0(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
-                // Also ask for the problems that let ADD succeed, but limit the containers' connectivity.
+                // With this key, STATUS includes problems that limit connectivity without making ADD fail.
                 request[ALL_PROBLEMS] = true.into();
                 runtime.call(Command::Status.as_str(), plugin, &request, &ContainerVariables::default())?;
             }

@@ -124,7 +124,7 @@ impl PortChain<'_> {
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
 
             // The rule selects a container by `jhash … mod <slots>`, and the kernel requires a modulus of at least 2.
-            // So a single container is listed twice.
+            // A port with only one container therefore gets two slots that both lead to that container.
             let slots = targets.len().max(2) as u32;
             steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
                 let address = Key::default().address(target.ip());

@@ -64,7 +64,7 @@ impl Prober<'_> {
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_closed {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
             // If the container or the host has no default route, the network may not be meant to reach the outside.
-            // Then it counts as cut off only if a chain's policy or catch-all rule has dropped the probe.
+            // Such a network counts as cut off only if a chain's policy or catch-all rule has dropped the probe.
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
