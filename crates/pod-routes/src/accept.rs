@@ -1,4 +1,10 @@
 //! Adds accept rules for the pods' subnets to other programs' firewall chains that drop forwarded packets by default.
+//!
+//! For example, Docker and ufw set the policy of the `FORWARD` chain to `DROP`. An accept rule in cnm's own table would
+//! not help, because a packet must pass the chains of all tables.
+//!
+//! The subnets that have such rules are recorded in the link alias of the node's tunnel device (`vxpods` or `wgpods`),
+//! like `pods in 10.244.0.0/22`.
 
 use ipnet::IpNet;
 use linux::Linux;
@@ -43,7 +49,8 @@ pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
 /// The list of subnets is stored in the link alias (`ip link set … alias`) of the tunnel device. If a later call finds
 /// a different list there, it knows that the installed rules are for other subnets, and deletes them first.
 pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) -> anyhow::Result<usize> {
-    // The rules belong to no container, so their label has only the pseudo network name `OWNER`.
+    // An `Owner` labels rules with a network, a container and an interface. These rules belong to no container, so only
+    // the network is set, to the pseudo name `OWNER`.
     let owner = Owner::new(OWNER, "", "");
     let intents = Vec::from_iter(subnets.iter().copied().map(Intent::AcceptRouted));
     let mut alias = format!("{ALIAS_PREFIX}{}", Vec::from_iter(subnets.iter().map(IpNet::to_string)).join(" "));

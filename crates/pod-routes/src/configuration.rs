@@ -1,4 +1,4 @@
-//! The CNI configuration of a node.
+//! Builds the CNI configuration list with which the runtime connects the pods of a Kubernetes node.
 
 use ipnet::IpNet;
 use serde_json::{Value, json};

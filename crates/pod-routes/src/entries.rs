@@ -24,7 +24,7 @@ const UNREACHABLE_METRIC: u32 = METRIC + 1;
 /// The link index of a route that leaves by no link, such as `unreachable` or `blackhole`.
 pub(crate) const NO_LINK: u32 = 0;
 
-/// Whether cnm has created a route of the main table.
+/// Whether cnm has created this route of the main table. cnm recognises its routes by their metric.
 fn is_own(route: &Route) -> bool {
     let own_metric = if route.link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
     route.priority == own_metric

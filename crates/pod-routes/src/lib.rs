@@ -1,7 +1,7 @@
 //! The routed pod network of Kubernetes: each node has one route to each `podCIDR` of the other nodes.
 //!
-//! [`Router`] turns the nodes into links, routes and rules. It knows neither the API nor single pods, which the plugin
-//! `ptp` connects.
+//! [`Router`] derives this node's links, routes and firewall rules from the list of nodes. It does not talk to the
+//! Kubernetes API, and knows no individual pods: the plugin `ptp` connects those.
 //!
 //! # The entries for one peer
 //!

@@ -48,7 +48,8 @@ pub struct Advertisement {
     /// The UDP port of the node's tunnel. `None`: the default port of the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Whether the node enforces NetworkPolicies. New nodes do what the existing nodes do.
+    /// Whether the node enforces NetworkPolicies. Unless the operator sets `NETWORK_POLICY`, a new node enforces them
+    /// if any existing node does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
     /// In the mode `overlay`: the settings that a new node needs to join.
@@ -56,7 +57,7 @@ pub struct Advertisement {
     pub overlay: Option<OverlaySettings>,
 }
 
-/// The settings of the overlay of 0.2.0.
+/// The settings of the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlaySettings {
     /// The subnets of all pods.
@@ -76,7 +77,7 @@ pub struct Node {
     pub tunnel_address: Option<String>,
     /// The subnets of the node's pods: `spec.podCIDRs`.
     pub pod_cidrs: Vec<IpNet>,
-    /// The node's annotation. `None` if cnm has never run on the node.
+    /// The content of cnm's annotation on the Node object. `None` if cnm has never run on the node.
     pub advertisement: Option<Advertisement>,
     /// Whether the node's condition `Ready` is true.
     pub is_ready: bool,

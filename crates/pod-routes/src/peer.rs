@@ -24,7 +24,7 @@ pub enum Path {
     Unreachable,
 }
 
-/// Another node with cnm.
+/// Another node that runs cnm, and how this node reaches its pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The address of the peer's end of the tunnel. `None` if the peer cannot be reached.

@@ -1,9 +1,12 @@
-//! Keeps packets for pods off the default route, where they would be unencrypted.
+//! Keeps packets for pods from leaving unencrypted by the default route while the route to their node is missing.
 //!
 //! An `unreachable` route for the whole `--cluster-cidr` would do that, but the Kubernetes API does not report this
-//! range. So the *pod subnets* stand in for it: a few subnets that contain the `podCIDRs` of all present and deleted
-//! nodes. Each has an `unreachable` route, which applies if no better route exists. The plugin `ptp` adds such routes
-//! too, because pods may start before the daemon after a boot.
+//! range. So cnm approximates the range by *pod subnets*: a few subnets that contain the `podCIDRs` of all present and
+//! deleted nodes. For example, 10.244.0.0/24 and 10.244.3.0/24 give 10.244.0.0/22. Each pod subnet has an `unreachable`
+//! route, which applies if no better route exists.
+//!
+//! After a boot, pods may start before the daemon `cnm-kubernetes`. So the daemon saves the subnets in a file, from
+//! which the plugin `ptp` adds the same routes.
 
 use std::path::Path;
 use std::{fs, io};
@@ -18,14 +21,15 @@ use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
-/// The file from which the plugin `ptp` learns the subnets, for pods that start before the daemon.
+/// The file that lists the subnets of all pods. From it, the plugin `ptp` adds their `unreachable` routes if a pod
+/// starts before `cnm-kubernetes` after a boot.
 pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
 /// The prefix length of the largest subnet into which `podCIDRs` are merged. Merging also makes the addresses between
 /// them unreachable. If `podCIDRs` are assigned by hand, a larger gap could contain services or other machines.
 const SHORTEST_IPV4_PREFIX: u8 = 16;
 const SHORTEST_IPV6_PREFIX: u8 = 48;
 
-/// Whether the daemon or `ptp` has added `route` for a pod subnet.
+/// Whether `route` is an `unreachable` route that `cnm-kubernetes` or `ptp` has added for the cluster's pods.
 pub(crate) fn is_pod_subnet_route(route: &Route) -> bool {
     route.is_last_resort_of(NETWORK)
 }
@@ -53,8 +57,8 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
     join(subnets, underlay)
 }
 
-/// Whether the pod `subnets` of the node `local` are still right for a new or changed `node`: they must cover its
-/// `podCIDRs`, but none of its own addresses.
+/// Whether the `subnets` that have `unreachable` routes on `local` are still right after `node` was added or changed.
+/// They must cover that node's `podCIDRs`, but none of its host addresses.
 pub(crate) fn are_valid_for(subnets: &[IpNet], local: &Node, node: &Node) -> bool {
     let is_covered = |part: IpNet| subnets.iter().any(|subnet| subnet.contains(&part));
     let mut pod_cidrs = node.pod_cidrs.iter().copied().filter(|pod_cidr| has_pods_in_family(local, *pod_cidr));
@@ -117,7 +121,7 @@ pub(crate) fn load() -> Vec<IpNet> {
     fs::read_to_string(FILE).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Writes the subnets to [`FILE`], unless it has them.
+/// Writes the subnets to [`FILE`], unless the file is already up to date.
 pub(crate) fn save(subnets: &[IpNet]) -> io::Result<()> {
     let text = String::from_iter(subnets.iter().map(|subnet| format!("{subnet}\n")));
     if fs::read_to_string(FILE).is_ok_and(|old| old == text) {

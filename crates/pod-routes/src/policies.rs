@@ -1,4 +1,8 @@
-//! Maintains the files that tell the plugin which namespaces have a NetworkPolicy, and removes a node's policies.
+//! Maintains the list of Kubernetes namespaces that have a NetworkPolicy: a directory with one empty file per
+//! namespace. Also removes the policies' firewall rules from a node.
+//!
+//! The daemon `cnm-kubernetes` writes the list, and the CNI plugin reads it during ADD. A pod in a listed namespace
+//! must not start before the daemon has written the pod's firewall rules.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,10 +14,12 @@ use model::pod_admission::{NAMESPACES, NETWORK};
 use netfilter::policy_table::PolicyTable;
 use system::file::{self, Access, Durability};
 
-/// The file that is created after the files of all namespaces. No namespace can have this name.
+/// The marker file that shows that the list of namespaces with policies is complete. No Kubernetes namespace can have
+/// this name.
 const COMPLETE: &str = ".complete";
 
-/// Leaves exactly one file for each of the `namespaces`.
+/// Records which Kubernetes `namespaces` have a NetworkPolicy: creates an empty file for each, and deletes the files of
+/// all other namespaces.
 pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     let directory = Path::new(NAMESPACES);
     let mut obsolete = BTreeSet::from_iter(file::file_names(directory)?);
@@ -26,12 +32,13 @@ pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     obsolete.iter().try_for_each(|name| file::remove(&directory.join(name)))
 }
 
-/// Marks the list of namespaces as outdated until it is written again. The plugin still uses it meanwhile.
+/// Marks the list of namespaces with NetworkPolicies as outdated, until `write_namespaces` runs again. The CNI plugin
+/// still uses the list meanwhile.
 pub fn mark_outdated() -> std::io::Result<()> {
     file::remove(&Path::new(NAMESPACES).join(COMPLETE))
 }
 
-/// Whether this node has enforced policies so far.
+/// Whether the list of namespaces with NetworkPolicies exists, which shows that this node has been enforcing policies.
 #[must_use]
 pub fn has_namespace_list() -> bool {
     Path::new(NAMESPACES).exists()

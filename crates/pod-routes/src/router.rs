@@ -1,4 +1,12 @@
 //! Keeps this node's tunnel, routes and firewall rules in step with the nodes of the cluster.
+//!
+//! The daemon `cnm-kubernetes` calls `Router::update` when one Node object changes, and `Router::synchronize`
+//! periodically to compare everything with the kernel.
+//!
+//! The terms in this file:
+//! - A peer is another node that runs cnm.
+//! - Entries are the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
+//! - An advertisement is the content of cnm's annotation on a Node, which says how to reach that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +78,7 @@ pub struct Router {
 pub enum Update {
     /// The kernel is up to date.
     Done,
-    /// [`Router::synchronize`] must follow.
+    /// The change is not fully applied. The caller must call [`Router::synchronize`].
     NeedsFullSync,
 }
 
@@ -92,8 +100,10 @@ pub struct Wiring {
 }
 
 impl Wiring {
-    /// Returns this node's CNI configuration list. It names the file with the subnets of all pods, so that a pod that
-    /// starts before the daemon cannot send to them by the default route.
+    /// Returns this node's CNI configuration list.
+    ///
+    /// The list names a file with the subnets of all pods, for which `ptp` adds `unreachable` routes. Without these
+    /// routes, a pod that starts before `cnm-kubernetes` would send packets for other pods by the default route.
     #[must_use]
     pub fn configuration(&self) -> Value {
         let mut list = configuration(&self.pod_cidrs, self.mtu);
@@ -143,7 +153,8 @@ impl Router {
         })
     }
 
-    /// Tells the router which `podCIDRs` the node has used so far, by the node's installed CNI configuration list.
+    /// Reads the `podCIDRs` that are already in use from the node's installed CNI configuration `list`. If such a
+    /// `podCIDR` lies inside a larger LAN, `synchronize` warns instead of refusing it.
     pub fn note_installed(&mut self, list: &Value) {
         let ranges = list["plugins"][0]["ipam"]["ranges"].as_array().into_iter().flatten();
         self.installed_pod_cidrs = ranges.filter_map(|set| set[0]["subnet"].as_str()?.parse().ok()).collect();
@@ -325,7 +336,8 @@ impl Router {
         }
         let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
-            // Nodes behind different NAT gateways may have the same private subnet without sharing a link.
+            // Advertise no addresses, so that the other nodes use the tunnel. They take a common subnet for a common
+            // link, but nodes behind different NAT gateways may have the same private subnet.
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
             Mode::Wireguard => advertisement.public_key = Some(device::public_key(self.settings.port())?),
@@ -417,7 +429,8 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     Ok(this)
 }
 
-/// Refuses a `podCIDR` of this node that overlaps the underlay, because its gateway address may belong to a router.
+/// Refuses a `podCIDR` of this node that overlaps the nodes' own network. The node takes the `podCIDR`'s first address
+/// as the pods' gateway, and a router may already have that address.
 ///
 /// A `podCIDR` that is already in use is only reported, so that the node's running pods stay connected.
 fn check_pod_cidrs(

@@ -1,4 +1,7 @@
 //! Finds the addresses that pods cannot have, because the nodes' own networks use them.
+//!
+//! These networks are the underlay. For example, a node in the LAN 10.244.0.0/24 cannot use the same subnet as its
+//! `podCIDR`: its pods would get the addresses of other machines.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,12 +28,14 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes' own network uses", self.pod_cidr, self.network)
     }
 
-    /// Describes the overlap on a node that keeps the `podCIDR` permanently.
+    /// Reports the overlap as a warning. This is for a `podCIDR` that cnm keeps accepting, because it is already in use
+    /// and only lies inside a larger LAN.
     pub(crate) fn to_warning(&self) -> Problem {
         Problem::warning(self.message(), "keep other machines out of the cluster's --cluster-cidr")
     }
 
-    /// Describes the overlap on a node that keeps the `podCIDR` until its next boot.
+    /// Reports the overlap as an error. This is for a `podCIDR` that cnm tolerates until the next boot, so that the
+    /// running pods stay connected.
     pub(crate) fn to_problem(&self) -> Problem {
         Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
     }
