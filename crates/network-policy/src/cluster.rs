@@ -1,4 +1,10 @@
-//! The input of the translation: the objects of the API, and the sandboxes of this node.
+//! Caches what a node needs to enforce NetworkPolicies: the policies, pods and namespaces from the Kubernetes API, and
+//! the sandboxes (network namespaces) of the node's own pods.
+//!
+//! `Translator` computes the firewall rules from this cache, which is called a translation. The cache records what has
+//! changed since the last translation, so that only those parts are computed again.
+//!
+//! A node's gateway address is the first address of its `podCIDR`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,7 +15,7 @@ use kube_core::{DynamicObject, ResourceExt};
 use crate::pod::{Labels, ObjectName, Pod, PodId};
 use crate::policy::Policy;
 
-/// The kinds of API objects on which the translation depends.
+/// The kinds of Kubernetes objects from which the firewall rules for NetworkPolicies are computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `NetworkPolicy`.
@@ -29,9 +35,10 @@ pub struct Sandbox {
     pub addresses: Vec<IpAddr>,
 }
 
+/// A Kubernetes namespace, with its NetworkPolicies and pods by name.
 #[derive(Debug, Default)]
 pub(crate) struct Namespace {
-    /// `None` if only objects in the namespace are known, but not the namespace itself.
+    /// The namespace's labels. `None` if the API has reported objects in the namespace, but not the Namespace object.
     pub(crate) labels: Option<Labels>,
     pub(crate) policies: BTreeMap<String, Policy>,
     pub(crate) pods: BTreeMap<String, Arc<Pod>>,
@@ -46,17 +53,19 @@ pub struct Cluster {
     pub(crate) sandboxes: BTreeMap<String, Sandbox>,
     /// The pod of each address in `sandboxes`.
     pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
-    /// For each node's gateway address, the node's own addresses.
+    /// Maps each node's gateway address (the first address of its `podCIDR`) to the addresses that kubelet reports.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
-    /// The pods that have an address according to the API. While an address is being reused, there can be several.
+    /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
+    /// one, both may list it.
     claims: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
     /// Each distinct set of pod labels. Replicas share one copy, which saves most of the memory.
     label_sets: BTreeSet<Arc<Labels>>,
-    /// The addresses whose pod, labels or node may have changed since the last translation.
+    /// The addresses whose pod, labels or node may have changed since the last `Translator::update`.
     pub(crate) changed_addresses: BTreeSet<IpAddr>,
-    /// Whether a policy, or a pod of this node, has changed since the last translation.
+    /// Whether a policy, or a pod of this node, has changed since the last `Translator::update`.
     pub(crate) needs_new_filters: bool,
-    /// The addresses that pods have given up. The caller removes an address after deleting its tracked connections.
+    /// The addresses that pods have given up. The caller deletes their conntrack entries, so that no new pod inherits
+    /// an allowed connection, and then removes the addresses from this set.
     pub released: BTreeSet<IpAddr>,
 }
 
@@ -131,7 +140,8 @@ impl Cluster {
                 self.changed_addresses.extend(sandboxes.flat_map(|sandbox| &sandbox.addresses));
             }
         }
-        // Pods of this node release their addresses in `set_sandboxes`.
+        // Remember which pod has each address before the change, to detect below which addresses are released. Skip the
+        // pods of this node: `set_sandboxes` detects their released addresses.
         let addresses = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
         let addresses = addresses.flat_map(|pod| &pod.addresses);
         let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
@@ -157,7 +167,8 @@ impl Cluster {
                 self.claims.remove(address);
             }
         }
-        // One reference belongs to this pod, and one to `label_sets`.
+        // Drop the shared labels if no other pod uses them. Then two references remain: one in this pod, and one in
+        // `label_sets`.
         if Arc::strong_count(&pod.labels) == 2 {
             self.label_sets.remove(&pod.labels);
         }
@@ -195,20 +206,22 @@ impl Cluster {
         self.sandboxes = sandboxes;
     }
 
-    /// Replaces the nodes. Each key is a node's gateway address, and its value has the node's own addresses.
+    /// Replaces the addresses of all nodes. Each key is the first address of a node's `podCIDR` (its gateway address),
+    /// and the value has the addresses that the node's kubelet reports.
     pub fn set_gateways(&mut self, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         let all = self.gateways.keys().chain(gateways.keys());
         self.changed_addresses.extend(all.filter(|gateway| self.gateways.get(gateway) != gateways.get(gateway)));
         self.gateways = gateways;
     }
 
-    /// Returns the value of the last [`Cluster::set_gateways`].
+    /// Returns the addresses of each node, by its gateway address (the first address of its `podCIDR`).
     #[must_use]
     pub const fn gateways(&self) -> &BTreeMap<IpAddr, Vec<IpAddr>> {
         &self.gateways
     }
 
-    /// Returns the pod that has an address. On this node, the sandboxes decide that, and not the API.
+    /// Returns the pod that currently has `address`. For this node's pods, the sandboxes' addresses count, because the
+    /// API learns of changes only later.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&Pod> {
         match self.local_addresses.get(&address) {
             Some(id) => self.find_pod(id),
@@ -216,8 +229,8 @@ impl Cluster {
         }
     }
 
-    /// Chooses among the pods for which the API shows an address: a running pod before a terminating one, and then the
-    /// newest.
+    /// Returns the most likely user of `address` among the pods that list it in the API. A running pod wins against a
+    /// terminating pod, and then the newest pod wins.
     fn best_claim(&self, address: IpAddr) -> Option<&Pod> {
         let claims = self.claims.get(&address)?.iter().map(Arc::as_ref);
         claims.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
@@ -234,7 +247,7 @@ impl Cluster {
         self.best_claim(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
     }
 
-    /// Returns the sandbox behind an interface of this node.
+    /// Returns the sandbox whose veth has the name `link` on the node.
     #[must_use]
     pub fn sandbox(&self, link: &str) -> Option<&Sandbox> {
         self.sandboxes.get(link)
@@ -246,7 +259,8 @@ impl Cluster {
         self.find_pod(id).is_some()
     }
 
-    /// Whether a pod has got one of the [`released`](Self::released) addresses since the last translation.
+    /// Whether a pod has got an address that another pod had [`released`](Self::released). Only changes since the last
+    /// `Translator::update` count.
     #[must_use]
     pub fn has_reused_address(&self) -> bool {
         let mut candidates = self.changed_addresses.intersection(&self.released);

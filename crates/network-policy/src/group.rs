@@ -1,4 +1,7 @@
-//! Groups: the sets of addresses whose members change with the cluster's pods and nodes.
+//! Defines groups: the address sets in a NetworkPolicy's rules whose members change with the cluster's pods and nodes.
+//!
+//! For example, `from: [podSelector: {matchLabels: {app: web}}]` gives the group of the addresses of the namespace's
+//! pods with that label. In the kernel, a group is an nftables set, and a `Condition` is a lookup in that set.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,20 +11,23 @@ use model::pod_policy::Condition;
 
 use crate::pod::{Labels, PortName};
 
-/// Says which addresses are the members of a condition.
+/// Defines which addresses belong to one of the sets that a NetworkPolicy's firewall rules match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Group {
     /// The addresses of the selected pods.
     Pods(PodSelector),
     /// The addresses of the selected pods, each with the number that the pod gives to the named port.
     NamedPort(PodSelector, PortName),
-    /// The gateway addresses of the nodes whose own address is in these ranges. A node reaches the pods of other nodes
-    /// from its gateway address, but operators write its own address into an `ipBlock`.
+    /// The gateway addresses (the first address of each `podCIDR`) of the nodes whose host address is in these ranges.
+    ///
+    /// To allow a node, operators write its host address into an `ipBlock`. But the node's packets to the pods of other
+    /// nodes have the gateway address as their source, so that address must be allowed too.
     Gateways(Vec<(IpAddr, IpAddr)>),
 }
 
 impl Group {
-    /// Returns the condition that matches the members. Equal groups of different policies get the same condition.
+    /// Returns the firewall condition that matches this group's addresses. Equal groups of different policies get the
+    /// same condition.
     pub(crate) fn condition(&self) -> Condition {
         match self {
             Self::Pods(selector) => Condition::Peers(selector.to_string()),
@@ -42,6 +48,8 @@ pub(crate) struct PodSelector {
 }
 
 impl PodSelector {
+    /// Whether this selector covers the Kubernetes namespace `name`.
+    ///
     /// `labels` is `None` if the API has not reported the namespace yet. Such a namespace must not count as having no
     /// labels, because `NotIn` would then match it.
     pub(crate) fn matches_namespace(&self, name: &str, labels: Option<&Labels>) -> bool {

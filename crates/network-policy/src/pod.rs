@@ -1,4 +1,4 @@
-//! The few fields of a Pod object that policies need.
+//! Parses the few fields of a Kubernetes Pod object that are needed to enforce NetworkPolicies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -58,8 +58,10 @@ pub(crate) struct PortName {
 }
 
 impl Pod {
+    /// Parses a Pod object.
+    ///
     /// Returns `None` for a pod that policies never select: one in the host's network, or one that has ended. The API
-    /// still shows the address of an ended pod, although another pod may have it by now.
+    /// still shows the address of an ended pod, although another pod may already have that address.
     pub(crate) fn parse(object: &DynamicObject, this_node: &str) -> Option<Self> {
         let spec = &object.data["spec"];
         let status = &object.data["status"];

@@ -1,4 +1,8 @@
-//! Translates one NetworkPolicy into permits. The result does not depend on any pod.
+//! Parses one NetworkPolicy into permits. A `Permit` allows the connections that meet all of its conditions, such as
+//! "from pods with the label `app=web`" and "to TCP port 80".
+//!
+//! The result does not depend on which pods exist. A selector is kept as a `Group`, the definition of an address set,
+//! and `Translator` finds the addresses later.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,17 +19,18 @@ use crate::group::{Group, PodSelector};
 use crate::pod::{ObjectName, PortName, items, parse_port, parse_protocol};
 use crate::ranges;
 
+/// A parsed NetworkPolicy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Policy {
-    /// `NAMESPACE/NAME`.
+    /// The policy's name, as `NAMESPACE/NAME`.
     pub(crate) title: String,
     /// The pods to which the policy applies.
     pub(crate) subjects: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
-    /// The groups to which the permits refer.
+    /// The definitions of the address sets that the conditions in `permits` match, such as the pods with a label.
     pub(crate) groups: BTreeMap<Condition, Group>,
-    /// A message for each part that cannot be understood. Such a part allows nothing.
+    /// A message for each part of the policy that cannot be parsed. Such a part allows nothing.
     pub(crate) errors: Vec<String>,
 }
 
@@ -67,7 +72,7 @@ impl Policy {
         policy
     }
 
-    /// Adds a permit for each combination of the rule's peers and ports.
+    /// Adds a `Permit` (an accept rule) for each combination of the peers and ports in an ingress or egress `rule`.
     fn add_rule(&mut self, direction: Direction, rule: &Value, origin: &str) -> anyhow::Result<()> {
         let all_ports = parse_ports(&rule["ports"])?;
         for peer in self.parse_peers(direction, rule)? {
@@ -82,7 +87,8 @@ impl Policy {
                     Ports::Any => {}
                     Ports::Numbered(condition) => conditions.push(condition.clone()),
                     Ports::Named(name) => {
-                        // In both directions, the connection's server defines what a port's name means.
+                        // A named port is looked up in the spec of the pod that receives the connection. For ingress,
+                        // that is a pod to which the policy applies. For egress, it is the peer.
                         let servers = match (direction, &peer) {
                             (Direction::Ingress, _) => self.subjects.clone(),
                             (Direction::Egress, Peer::Group(Group::Pods(selector))) => selector.clone(),

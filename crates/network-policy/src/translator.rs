@@ -1,4 +1,12 @@
-//! Computes the filters of this node's pods, and the members of the groups that these filters use.
+//! Computes the firewall ruleset that enforces the cluster's NetworkPolicies on this node, and updates it after
+//! changes.
+//!
+//! The ruleset has two parts:
+//! - A filter lists what the policies allow for a local pod in one direction, ingress or egress.
+//! - A group is an address set that filters match, such as all pods with the label `app=web`. Its members are pairs of
+//!   an address and a port. The port is 0 unless the group stands for a named port.
+//!
+//! When a pod starts on another node, only members change, and the filters stay the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -17,7 +25,8 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// The definition of each key of `ruleset.members`.
+    /// For each address set in `ruleset.members`, the definition of which addresses belong to it. Both maps have the
+    /// same keys.
     groups: BTreeMap<Condition, Group>,
 }
 
@@ -30,7 +39,7 @@ impl Translator {
         translator
     }
 
-    /// Returns the result of the translation.
+    /// Returns the firewall ruleset, as `new` or the last `update` has computed it.
     #[must_use]
     pub const fn ruleset(&self) -> &Ruleset {
         &self.ruleset
@@ -67,7 +76,8 @@ impl Translator {
         }
     }
 
-    /// Fills the empty `ruleset.filters`, and finds the members of the groups that are new.
+    /// Computes what each local pod may send and receive, and stores that in `ruleset.filters`, which must be empty.
+    /// Also fills the address sets that no filter has used before.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
         // Pods that are selected by the same policies share a filter.
@@ -78,7 +88,8 @@ impl Translator {
             for direction in Direction::BOTH {
                 let mut policies = Vec::from_iter(namespace.policies.values());
                 policies.retain(|policy| policy.permits.contains_key(&direction));
-                // Without the pod's labels, any of these policies may select it. It gets a filter that allows nothing.
+                // If the API has not reported the pod, its labels are unknown, and any of these policies might select
+                // it. To be safe, give the pod a filter that allows nothing.
                 let is_closed = pod.is_none() && !policies.is_empty();
                 policies.retain(|policy| pod.is_some_and(|pod| policy.subjects.pod_labels.matches(&pod.labels)));
                 if is_closed || !policies.is_empty() {
@@ -122,12 +133,12 @@ fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
     addresses.into_iter().flat_map(|address| Candidate::new(cluster, address).members_in(group)).collect()
 }
 
-/// An address, with everything that decides to which groups it belongs.
+/// An address, with the data about its pod or node that decides which selectors and `ipBlock`s match it.
 struct Candidate<'a> {
     address: IpAddr,
     pod: Option<&'a Pod>,
     namespace_labels: Option<&'a Labels>,
-    /// If the address is a node's gateway address: the node's own addresses.
+    /// If `address` is the first address of a node's `podCIDR`, the host addresses of that node. Otherwise empty.
     node_addresses: &'a [IpAddr],
 }
 
@@ -139,7 +150,8 @@ impl<'a> Candidate<'a> {
         Self { address, pod, namespace_labels, node_addresses }
     }
 
-    /// Returns the members of `group` that have this address.
+    /// Returns the entries that this address contributes to the set `group`, as pairs of address and port. The port is
+    /// 0 unless the group stands for a named port.
     fn members_in(&self, group: &Group) -> Vec<Member> {
         let is_member = match group {
             Group::Pods(selector) => self.selected_pod(selector).is_some(),
