@@ -1,4 +1,5 @@
-//! Runs daemons and commands, and logs the failures of steps that are repeated.
+//! Starts and stops the child processes of `cnm-kubernetes`, such as `overlay-agent`. Also logs the errors of retried
+//! operations without repeating the same message.
 
 use std::time::Duration;
 

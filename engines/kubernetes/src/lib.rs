@@ -1,4 +1,5 @@
-//! The pod network of Kubernetes on one node: [`routed`], or the [`overlay`] of a cluster that began with 0.2.0.
+//! Sets up the Kubernetes pod network on one node. Most clusters use [`routed`]; [`overlay`] is for clusters that were
+//! installed with cnm 0.2.0.
 //!
 //! The binary `cnm-kubernetes` reads the API and runs the daemons. This library has everything that needs no client of
 //! the API, so it can be tested without a cluster.

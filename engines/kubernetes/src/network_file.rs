@@ -1,4 +1,7 @@
 //! Writes the node's CNI configuration. Other programs edit this file, too: Istio and Linkerd append their plugins.
+//!
+//! It also maintains the *stamp*, an empty file without which no pod gets an address. The stamp keeps a node that was
+//! reset from using its old `podCIDRs`; see `STAMP_DIRECTORY`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,7 +19,8 @@ use crate::overlay::settings_of;
 /// `host-local`, which assigns no address while that file is missing.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
-/// The keys that cnm deletes from the file unless it wants them, each with the JSON pointer of its object.
+/// The keys that are deleted from the installed CNI configuration if the newly generated one lacks them. Each entry is
+/// the JSON pointer of an object, and a key in that object.
 ///
 /// COMPAT(0.3.0): that release wrote `cniVersions`. With it, Multus returns a result that containerd 1.6 refuses.
 const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
@@ -28,8 +32,12 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // COMPAT(0.3.0): the manifests of earlier releases do not mount the directory.
-    // COMPAT(0.3.0): after a rollback, that release would take a stamp in an overlay for a changed podCIDR.
+    // Point `resolvConf` at an empty file (the stamp) that `kubeadm reset` deletes, so that `host-local` fails instead
+    // of using an outdated podCIDR. The exceptions are:
+    // - Somebody else has set `resolvConf`.
+    // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
+    // - COMPAT(0.3.0): the network is an overlay. After a rollback, that release would mistake the additional key for a
+    //   changed podCIDR.
     if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && settings_of(&wanted).is_none() {
         let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
@@ -45,20 +53,23 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration. Also deletes the stamp, which disables the copies that Multus has made.
+/// Deletes the node's CNI configuration, and the empty file that cnm sets as `resolvConf`. `host-local` needs that
+/// file, so Multus's copies of the configuration stop working too.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED)?;
     remove_stamps_except("")
 }
 
-/// Fails if the stamp's directory was deleted on the node. Only a new container can mount it again.
+/// Fails if `/var/lib/kubelet/cnm` was deleted on the node, as `kubeadm reset` does. This container's bind mount then
+/// leads to the deleted directory, and only a restart renews the mount.
 pub fn check_stamp_directory() -> anyhow::Result<()> {
     let is_deleted = Path::new(STAMP_DIRECTORY).metadata().is_ok_and(|directory| directory.nlink() == 0);
     anyhow::ensure!(!is_deleted, "{STAMP_DIRECTORY} was deleted on the node, so this container must restart");
     Ok(())
 }
 
-/// Returns the stamp's name for the `ranges` of `host-local`. Users see the name in a pod's error while it is missing.
+/// Returns the name of the empty file that marks the `podCIDRs` in `ranges` as valid. The name reads as an explanation,
+/// because users see it in a pod's error while the file is missing.
 fn stamp_name(ranges: &Value) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
     for set in ranges.as_array().into_iter().flatten() {

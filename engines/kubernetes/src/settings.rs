@@ -16,9 +16,9 @@ const IPV4_MIN_MTU: u16 = 68;
 pub struct Settings {
     /// `NODE_NAME`: the name of this node.
     pub node: String,
-    /// `POD_NAME`: the name of cnm's pod, for its Events.
+    /// `POD_NAME`: the name of cnm's pod, to which the daemon attaches its Kubernetes Events.
     pub pod_name: String,
-    /// `POD_UID`: the UID of cnm's pod, for its Events.
+    /// `POD_UID`: the UID of cnm's pod, to which the daemon attaches its Kubernetes Events.
     pub pod_uid: String,
     /// `NETWORK_POLICY`: whether NetworkPolicies are enforced.
     pub network_policy: Option<bool>,
@@ -36,7 +36,7 @@ pub struct Settings {
     pub metrics: SocketAddr,
     /// `POD_SUBNETS`: the subnets of all pods. Only the mode `overlay`, the pod network of cnm 0.2.0, uses them.
     pub subnets: Vec<IpNet>,
-    /// `ENCRYPTED` of 0.2.0: whether WireGuard encrypts pods' packets.
+    /// `ENCRYPTED`: whether WireGuard encrypts pods' packets. This variable comes from the manifest of cnm 0.2.0.
     pub encrypted: Option<bool>,
 }
 
@@ -126,14 +126,19 @@ impl Settings {
         if self.mode.is_none() && is_encrypted { Mode::Wireguard } else { self.routed().mode }
     }
 
-    /// Decides whether this node enforces NetworkPolicies. If `NETWORK_POLICY` is not set, the cluster keeps its
-    /// behaviour: the node does what its annotation says, and a new node enforces them if any other node does. Returns
-    /// `None` if no node has an annotation.
+    /// Decides whether this node enforces NetworkPolicies.
+    ///
+    /// `NETWORK_POLICY` decides if it is set. Otherwise the cluster keeps the behaviour that cnm's Node annotations
+    /// record:
+    /// - A node with an annotation does what its annotation says.
+    /// - A new node enforces policies if any other node does.
+    /// - If no node has an annotation, the result is `None`.
     #[must_use]
     pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
         let so_far = nodes.get(&self.node).and_then(enforces).or(nodes.values().filter_map(enforces).max());
-        // COMPAT(0.3.0): that release's manifest has no `POD_NAME`, and does not allow cnm to read policies.
+        // COMPAT(0.3.0): default to "off" under that release's manifest, whose RBAC rules do not allow reading
+        // policies. That manifest is recognised by its missing `POD_NAME`.
         self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { so_far })
     }
 

@@ -1,4 +1,5 @@
-//! The CNI configuration of the overlay on one node.
+//! Builds a node's CNI configuration for the mode `overlay`, in which all pods share one `vxlan-overlay` network. Each
+//! node assigns addresses only from its own `podCIDR`.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,13 @@
-//! Keeps the kernel's rules in step with the policies, pods and namespaces that the API reports.
+//! Keeps this node's nftables table for NetworkPolicies in step with the policies, pods and namespaces that the
+//! Kubernetes API reports.
+//!
+//! The table is updated on three occasions:
+//! - Synchronization writes the differences after an API event.
+//! - Inspection periodically compares the whole table with the desired rules, in case another program has changed it.
+//! - Admission writes a new pod's rules while the CNI plugin waits during ADD.
+//!
+//! The rules filter only new connections. So when a pod's address is reused, its conntrack entries must be deleted, or
+//! the new pod would inherit connections that were allowed for the old pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +25,8 @@ use problem::Problem;
 
 use super::sandboxes;
 
-/// The pause between two inspections, as a multiple of the last one's duration. It limits them to 1 % of the time.
+/// The pause between two full checks of the policies' nftables table, as a multiple of the last check's duration. The
+/// factor 100 limits the checks to 1 % of the time.
 const PAUSE_FACTOR: u32 = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -24,14 +34,15 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Whether this node enforces policies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Enforcement {
-    /// The API has not listed the nodes yet, on which the answer depends. Existing rules stay.
+    /// Not known yet: the decision depends on the nodes' annotations, and the API has not listed the nodes. Existing
+    /// firewall rules stay.
     #[default]
     Undecided,
     /// Policies are enforced.
     On,
-    /// Policies are only reported.
+    /// Policies are not enforced. If the cluster has any, cnm warns about them.
     Off,
-    /// Policies are only reported, because the mode `overlay` cannot enforce them.
+    /// The mode `overlay` cannot enforce policies. If the cluster has any, cnm warns about them.
     Unsupported,
 }
 
@@ -41,7 +52,7 @@ pub enum ObjectEvent {
     Changed(Box<DynamicObject>),
     /// An object was deleted.
     Deleted(ObjectName),
-    /// A list has ended. Only these objects exist.
+    /// The API has finished listing all objects of the kind. Any object that is not named here was deleted.
     Listed(BTreeSet<ObjectName>),
     /// The watch has failed, and is being retried.
     Failed(String),
@@ -56,9 +67,9 @@ pub struct Report {
     pub problems: Vec<Problem>,
     /// The number of policies in the cluster.
     pub policies: usize,
-    /// Whether the kernel has all that the API has reported, and all watches work.
+    /// Whether the firewall rules reflect all changes that the Kubernetes API has reported, and all watches work.
     pub is_applied: bool,
-    /// How many attempts to connect were refused.
+    /// How many connection attempts the policies' firewall rules have refused.
     pub refusals: u64,
 }
 
@@ -68,17 +79,21 @@ pub struct Enforcer {
     cluster: Cluster,
     translator: Translator,
     table: PolicyTable,
-    /// The kinds of which the API has delivered a complete list.
+    /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
     listed: BTreeSet<Kind>,
     watch_errors: BTreeMap<Kind, String>,
     /// The error of the last [`Enforcer::synchronize`].
     error: Option<String>,
-    /// Whether the next synchronization must also update the namespaces' files, and look for sandboxes.
+    /// Whether the next `synchronize` must also search the node for pods' interfaces, and update the files from which
+    /// the CNI plugin learns which namespaces have policies.
     needs_scan: bool,
     next_inspection: Instant,
-    /// The addresses that had tracked connections when the first pod was admitted. Later pods with other addresses are
-    /// spared a pass over all connections.
+    /// The addresses that had conntrack entries when this process handled its first new pod. They may belong to deleted
+    /// pods that this process never saw.
+    ///
+    /// With this snapshot, the conntrack table need not be searched for each new pod.
     used_earlier: Option<BTreeSet<IpAddr>>,
+    /// A pod that another project's CNI plugin has connected, as an example for the error message.
     pod_with_foreign_plugin: Option<ObjectName>,
 }
 
@@ -100,14 +115,16 @@ impl Enforcer {
         })
     }
 
-    /// Sets what depends on the nodes. `gateways` has each node's own addresses, by its gateway address.
+    /// Sets whether policies are enforced, and the nodes' addresses. `gateways` maps the first address of each
+    /// `podCIDR` to the addresses of its node.
     pub fn configure(&mut self, enforcement: Enforcement, gateways: BTreeMap<IpAddr, Vec<IpAddr>>) {
         self.needs_scan |= self.enforcement != enforcement;
         self.enforcement = enforcement;
         self.cluster.set_gateways(gateways);
     }
 
-    /// Notes an event. [`Enforcer::synchronize`] must follow, after any further events that have already arrived.
+    /// Records an API event without changing the kernel. Pass all events that have already arrived, and then call
+    /// [`Enforcer::synchronize`] once.
     pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
         self.needs_scan |= kind == Kind::Policy || !self.listed.contains(&kind);
         self.watch_errors.remove(&kind);
@@ -125,14 +142,17 @@ impl Enforcer {
         }
     }
 
-    /// Whether pods and namespaces must be watched. If it is false after [`Enforcer::synchronize`], they are forgotten,
-    /// and must be listed again when it becomes true.
+    /// Whether the caller must watch pods and namespaces, because there is a policy to enforce.
+    ///
+    /// While this is false, [`Enforcer::synchronize`] discards the cached pods and namespaces. So the caller must list
+    /// them again when it becomes true.
     #[must_use]
     pub fn needs_pods(&self) -> bool {
         self.enforcement == Enforcement::On && self.cluster.namespaces_with_policies().next().is_some()
     }
 
-    /// Writes all changes to the kernel. [`Enforcer::report`] shows an error, and the next call tries again.
+    /// Writes all pending changes to the kernel. If that fails, [`Enforcer::report`] shows the error, and the next call
+    /// tries again.
     pub fn synchronize(&mut self) {
         self.error = self.try_synchronize().err().map(|error| format!("{error:#}"));
         self.needs_scan = self.error.is_some();
@@ -187,8 +207,8 @@ impl Enforcer {
             self.cluster.set_sandboxes(found.by_link);
             self.pod_with_foreign_plugin = found.with_foreign_plugin;
         }
-        // Deleting connections needs a pass over all of them. So it waits for the next inspection, unless another pod
-        // could inherit them.
+        // Deleting the conntrack entries of deleted pods needs a pass over the whole conntrack table. So leave that to
+        // the periodic `inspect`, unless a new pod already has such an address, and would inherit the connections.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
         self.table.apply(self.translator.ruleset(), &changes)?;
@@ -209,15 +229,16 @@ impl Enforcer {
     /// Restores a table that another program has flushed, and runs [`Enforcer::inspect`] when it is due. Call this
     /// several times per second.
     pub fn maintain(&mut self) {
-        // Ignore errors: after a failed check, the table is written again, which reports a lasting error.
+        // Ignore errors: after a failed check, `synchronize` rewrites the nftables table, and reports its own errors.
         let _ = self.table.check_quickly();
         if Instant::now() >= self.next_inspection { self.inspect() } else { self.synchronize() }
     }
 
-    /// Compares everything with the kernel and corrects it, and deletes the connections of deleted pods.
+    /// Compares the policies' whole nftables table with the desired rules, and corrects it. Also deletes the conntrack
+    /// entries of deleted pods.
     pub fn inspect(&mut self) {
         let start = Instant::now();
-        // Ignore errors: after a failed check, the table is written again, which reports a lasting error.
+        // Ignore errors: after a failed check, `synchronize` rewrites the nftables table, and reports its own errors.
         let _ = self.table.check_thoroughly(self.translator.ruleset());
         self.needs_scan = true;
         self.synchronize();
@@ -227,7 +248,8 @@ impl Enforcer {
         self.next_inspection = Instant::now() + (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
     }
 
-    /// Returns the response to a plugin's request. [`model::pod_admission`] describes both.
+    /// Handles the CNI plugin's request to update a pod's rules, and returns the response. [`model::pod_admission`]
+    /// describes the protocol.
     pub fn answer(&mut self, request: &str) -> String {
         self.admit(request).map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned())
     }
@@ -251,7 +273,8 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Deletes the connections that an earlier pod with these addresses has left, also if this process never saw it.
+    /// Deletes the conntrack entries that an earlier pod with these addresses has left, even if that pod was deleted
+    /// before this process started.
     fn delete_inherited_connections(&mut self, addresses: &[IpAddr]) -> anyhow::Result<()> {
         let used_earlier = match &mut self.used_earlier {
             Some(addresses) => addresses,
@@ -272,14 +295,14 @@ impl Enforcer {
             Enforcement::Off => {
                 "unless another engine enforces them, set NETWORK_POLICY (in the chart: networkPolicy) to true"
             }
-            Enforcement::Unsupported => "that needs the mode vxlan, direct or wireguard",
+            Enforcement::Unsupported => "enforcing them needs the mode vxlan, direct or wireguard",
         };
         let namespace = self.cluster.namespaces_with_policies().next()?;
         let msg = format!("cnm does not enforce the cluster's NetworkPolicies, such as those of namespace {namespace}");
         Some(Problem::warning(msg, advice))
     }
 
-    /// Returns the current state.
+    /// Returns the problems and counters of the policy enforcement, for `cnm status` and the metrics.
     pub fn report(&mut self) -> Report {
         let policies = self.cluster.policy_count();
         if self.enforcement != Enforcement::On {

@@ -1,5 +1,8 @@
-//! Enforces NetworkPolicies on this node. The crate `network_policy` translates the API's objects, and
-//! `netfilter::policy_table` writes the result to the kernel. [`Enforcer`] connects the two, and answers the plugin.
+//! Enforces NetworkPolicies on this node.
+//!
+//! The crate `network_policy` computes firewall rules from the Kubernetes objects, and `netfilter::policy_table` writes
+//! them to the kernel. [`Enforcer`] connects the two. It also responds to the CNI plugin, which waits during ADD until
+//! a new pod has its rules.
 
 mod enforcer;
 mod sandboxes;

@@ -1,4 +1,7 @@
-//! Finds this node's sandboxes, and the pod of each.
+//! Finds out which pod is behind each veth of this node, because the rules for NetworkPolicies match interface names.
+//!
+//! During ADD, cnm's plugin writes a *record*: the file `/run/cnm/pod-INTERFACE` with the pod's `NAMESPACE/NAME/UID`.
+//! The pod's addresses are taken from the node's /32 and /128 routes through that interface.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,10 +19,12 @@ use network_policy::{Cluster, ObjectName, PodId, Sandbox};
 pub(super) struct Sandboxes {
     /// The sandboxes by the name of their interface on the node.
     pub(super) by_link: BTreeMap<String, Sandbox>,
-    /// One of the pods that another project's plugin has connected. Such a plugin does not wait for the pod's rules.
+    /// One of the pods that another project's CNI plugin has connected. Such a plugin lets a pod start before its
+    /// NetworkPolicies are enforced.
     pub(super) with_foreign_plugin: Option<ObjectName>,
 }
 
+/// Lists this node's pods with their interfaces and addresses. `cluster` has the result of the previous call.
 pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     let mut addresses_by_link: BTreeMap<u32, Vec<IpAddr>> = BTreeMap::new();
     for route in RoutingTable::open()?.main_routes()? {
@@ -30,10 +35,12 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     }
     let links = Linux::open(None)?.links(Netns::Host, 0)?;
 
-    // A record is written before its interface is created, so read the records last.
+    // The plugin writes the file that names an interface's pod (its record) before it creates the interface. So read
+    // the records after listing the links: then no new link is seen without its record.
     let mut found = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
-        // A pod keeps its addresses, and so its connections, while a deleted route waits for its repair.
+        // Also keep the addresses that are already known. If another program has deleted a pod's route, the address
+        // would otherwise count as released, and the pod's conntrack entries would be deleted.
         let mut addresses = addresses_by_link.remove(&link.index).unwrap_or_default();
         addresses.extend(cluster.sandbox(&link.name).into_iter().flat_map(|known| &known.addresses));
         addresses.sort_unstable();
@@ -43,8 +50,8 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             continue;
         }
 
-        // The plugins of 0.3.0 and of other projects write no record. Their pods are recognised by the address in the
-        // API. A pod that is deleted from the API while it still runs keeps its identity.
+        // No file names this interface's pod: the plugins of cnm 0.3.0 and of other projects write none. Look the pod
+        // up in the API by its address. If it was deleted from the API but still runs, use the previous result.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {
@@ -61,8 +68,8 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
     Ok(found)
 }
 
-/// Deletes the record of a pod that has ended without a DEL of cnm's plugin. A young record stays, because its ADD may
-/// still be waiting.
+/// Deletes the file that names the pod behind `link`, after that pod has ended without a DEL of cnm's plugin. A recent
+/// file stays, because the pod's ADD may still be in progress.
 fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
     const MIN_AGE: Duration = Duration::from_secs(300);
     let path = Path::new(RECORDS).join(format!("{RECORD_PREFIX}{link}"));
@@ -70,7 +77,8 @@ fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
     if age > Some(MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
 }
 
-/// Each pod's interface has the node's gateway address, and for IPv6 the kernel adds a route to that address.
+/// Whether `address` is the pods' gateway on a node. The node's end of each veth has that address, and for IPv6 the
+/// kernel adds a /128 route to it, which looks like a route to a pod.
 fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
     cluster.gateways().contains_key(&address)
 }

@@ -1,7 +1,7 @@
 //! Finds a firewall on this node that drops the packets of all pods.
 //!
-//! The node's own pings do not pass its forward hook, so this check pings from inside of pods. If none of them gets a
-//! reply, `cnm trace` says whether the node's firewall is the cause.
+//! The node's own pings do not pass its forward hook, so this check pings from inside a few pods. If none of these pods
+//! gets a reply, the check runs `cnm trace`, which follows a test packet and names the rule that drops it.
 
 use std::iter::once;
 use std::net::IpAddr;
@@ -15,9 +15,10 @@ use system::programs;
 
 use super::ping::{SMALLEST, ping_all};
 
-/// How many pods must fail before the firewall is examined.
+/// How many pods must ping without a reply before `cnm trace` examines the node's firewall.
 const SAMPLE_SIZE: usize = 4;
-/// The pause between two traces of the same failure. A trace adds and deletes firewall tables, so it should be rare.
+/// The pause between two runs of `cnm trace` while the pods' pings keep failing. Each run adds and deletes nftables
+/// tables, so it should be rare.
 const TRACE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One address of a running pod.
@@ -28,18 +29,20 @@ pub(crate) struct PodAddress {
     pub(crate) netns: String,
 }
 
-/// The state of the check for one address family.
+/// The state of the periodic check that this node's firewall forwards pods' packets, for one address family.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// The position of the pod that is tried first. It stays at a pod that gets replies, and otherwise moves on.
+    /// The index of the pod that pings first in the next check. It advances only when a pod gets no reply.
     cursor: usize,
     traced_at: Option<Instant>,
     pub(crate) problem: Option<Problem>,
 }
 
 impl Forwarding {
-    /// Updates `problem`. `other_node` is an address that answers this node's own pings. Without one, each pod pings
-    /// the next pod.
+    /// Pings from a few `pods`, and sets `self.problem` if this node's firewall drops the pings.
+    ///
+    /// The destination is `other_node`, an address that is known to answer this node's own pings. If it is `None`, each
+    /// pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
         // The only pod of the only node has nobody to ping.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
@@ -81,7 +84,8 @@ fn trace(pod: &PodAddress, destination: IpAddr) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
-/// Returns a problem if the `cause` of a trace is the node's forward hook, and not a NetworkPolicy.
+/// Returns a problem if `cause`, from the output of `cnm trace --json`, blames a forward chain of this node. A drop by
+/// a NetworkPolicy is intended, and is no problem.
 fn blame_firewall(cause: &Value) -> Option<Problem> {
     if cause["forwardHook"] != true || cause["networkPolicy"] == true {
         return None;

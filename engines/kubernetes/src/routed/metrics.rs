@@ -20,7 +20,7 @@ pub struct Metrics {
     pub peers: usize,
     /// The number of ready nodes that do not answer pings.
     pub unreachable: usize,
-    /// How many objects of the kernel were changed.
+    /// How many routes, rules and other kernel objects the daemon has changed since it started.
     pub changes: usize,
     /// The state of the NetworkPolicies.
     pub policy: Report,

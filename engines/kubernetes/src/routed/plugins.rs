@@ -1,4 +1,9 @@
-//! Finds plugins of the node's CNI configuration that another DaemonSet has replaced or deleted.
+//! Finds plugin binaries that the node's CNI configuration needs, but that another DaemonSet has replaced or deleted.
+//!
+//! Two cases are reported:
+//! - cnm's `ptp` was overwritten, for example by the reference plugin. Only cnm's `ptp` adds the `unreachable` routes
+//!   that keep packets for other pods off the default route after a boot.
+//! - A plugin that another program has added to the configuration is missing, as after uninstalling a service mesh.
 
 use libcni::runtime::Runtime;
 use pod_routes::{Advertisement, Mode};
@@ -10,7 +15,8 @@ use crate::files::{self, INSTALLED};
 /// Where the manifest mounts the node's plugins.
 const DIRECTORY: &str = "/opt/cni/bin";
 
-/// Returns the problems of the installed configuration. `configuration` is cnm's own part of it.
+/// Reports replaced or missing plugin binaries. `configuration` is the CNI configuration that cnm generates, without
+/// the plugins that other programs have added to the installed file.
 pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> Vec<Problem> {
     let mut runtime = Runtime::from_environment();
     runtime.path = DIRECTORY.into();
@@ -26,7 +32,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node, so that it installs its plugins"));
     }
 
-    // This is only a warning, because the runtime may search further directories.
+    // A plugin that is missing in /opt/cni/bin is only a warning, because the runtime may search further directories.
     for name in plugin_types(&files::installed().unwrap_or_default()) {
         if !own_types.contains(&name) && !runtime.has_plugin(name) {
             let msg = format!("{INSTALLED} names the plugin {name}, which is missing, so new pods may not start");

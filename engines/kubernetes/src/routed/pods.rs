@@ -1,4 +1,7 @@
 //! Applies a changed MTU to running pods, and frees the addresses of pods whose sandbox was deleted without DEL.
+//!
+//! The daemon does this periodically. It finds the pods in the runtime's CNI cache, which has the configuration and the
+//! result of each ADD (an `Attachment`).
 
 use anyhow::Context;
 use ipnet::IpNet;
@@ -61,7 +64,8 @@ impl Pods {
                 // `cnm repair --watch` cannot restore the pod's host ports if another program deletes their rules.
                 hidden.push(format!("{pod} in {}", attachment.netns));
             } else if endpoint.is_renamed(&attachment.ifname) {
-                // The pod manages its interface itself, as KubeVirt does.
+                // The pod has renamed its interface, as KubeVirt does. Such a pod manages the interface itself, so
+                // leave the MTU alone.
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
                 problems.push(Problem::warning(format!("cannot change the MTU of {pod}: {error:#}"), ""));
             } else {

@@ -1,4 +1,5 @@
-//! Examines a CNI configuration that sorts before cnm's, because the runtime uses only the first one for pods.
+//! Examines a file in `/etc/cni/net.d` whose name sorts before `10-cnm.conflist`, because the runtime uses only the
+//! first file for pods.
 //!
 //! Such a file is a fault if it belongs to another pod network. It is fine if it delegates to cnm's network, as the
 //! files of Multus and Istio do.
@@ -37,7 +38,7 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
 
     let Some(copy) = find_copy(&content) else { return Ok(None) };
     let mut updated = merge(copy, configuration);
-    // Multus has an option to give its copy another CNI version.
+    // Ignore a different `cniVersion`: Multus has an option to change it in its copy of cnm's configuration.
     updated["cniVersion"] = copy["cniVersion"].clone();
     if updated == *copy {
         return Ok(None);
@@ -59,7 +60,8 @@ fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>>
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
 
-    // Another project's ptp chooses other interface names. Its pods are known only by the results that Multus saves.
+    // The loop recognises cnm's pods by their veth's name. That fails if another project's `ptp` binary has chosen the
+    // name, so also look in the CNI results that Multus has cached for cnm's network.
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut answer = None;
     for pod in cache.read_network(network).unwrap_or_default().attachments {

@@ -49,9 +49,9 @@ pub(crate) struct Probes {
     cursor: String,
     /// For each target that has missed its last ping, the number of rounds without a reply.
     misses: BTreeMap<ProbeTarget, u8>,
-    /// The addresses that have answered only a small ping in this round.
+    /// The addresses that have just answered a small ping, but not a ping of the pods' full MTU.
     only_small: BTreeSet<IpAddr>,
-    /// For each address family, one address that has answered in this round.
+    /// For each address family, the address of one other node that has answered the latest pings.
     pub(crate) reachable: Vec<IpAddr>,
     /// The ICMP identifier of the current round.
     round: u16,

@@ -1,9 +1,13 @@
 //! One iteration ("round") of a routed node's reconciliation loop: correct the routes, write the CNI configuration,
 //! ping other nodes, and update this node's annotation.
 //!
-//! The annotation holds the node's advertisement: the mode and the data that other nodes need to reach it. The router's
-//! wiring is the state that it has configured in the kernel. The wiring is `None` while a full comparison of the routes
-//! with the kernel is pending. A critical problem makes cnm's pod unready.
+//! The terms in this file:
+//! - A routed node has the mode `vxlan`, `direct` or `wireguard`.
+//! - The advertisement is the content of the annotation: the node's mode, and the data that other nodes need to reach
+//!   the node.
+//! - The wiring is the state that `Router` has configured in the kernel. It is `None` while a full comparison of the
+//!   routes with the kernel is pending.
+//! - A critical problem makes cnm's pod unready.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -56,7 +60,7 @@ pub struct RoutedNode {
     enforcement: Enforcement,
     /// Whether the API has listed the nodes since the daemon started.
     has_nodes: bool,
-    /// Whether a round has written the node's CNI configuration.
+    /// Whether `run_round` has written the node's CNI configuration.
     has_network: bool,
     /// The error from watching the Kubernetes nodes. The next successful event clears it.
     api_error: Option<String>,
@@ -64,12 +68,12 @@ pub struct RoutedNode {
     pods: Pods,
     pod_visit: PeriodicStep,
     probes: Probes,
-    /// The checks of the forward hook, for IPv4 and IPv6.
+    /// The checks that this node's firewall forwards pods' packets, for IPv4 and IPv6.
     forwarding: [Forwarding; 2],
 }
 
 impl RoutedNode {
-    /// Creates the state. Nothing in the kernel changes before the first round.
+    /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
         policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
@@ -108,8 +112,8 @@ impl RoutedNode {
         }
     }
 
-    /// After an error of the watch, asks `answers` whether the API works again. A watch that has recovered stays silent
-    /// until a node changes, so it cannot say that itself.
+    /// Clears the error of the Node watch if `answers`, a test request to the API, succeeds. The watch itself does not
+    /// show that the API is back, because it delivers no event until a node changes.
     pub async fn recheck_api(&mut self, answers: impl AsyncFnOnce() -> bool) {
         if self.has_nodes && self.api_error.is_some() && answers().await {
             self.api_error = None;
@@ -174,7 +178,8 @@ impl RoutedNode {
             self.router.note_installed(&files::installed().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
-                // With an earlier file, the next pod would still give the node the podCIDR's gateway address.
+                // The podCIDR overlaps the nodes' own network, so delete any installed CNI configuration. With it, the
+                // next ADD would give this node the podCIDR's first address, which may belong to a router.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -184,7 +189,8 @@ impl RoutedNode {
         let wiring = self.router.wiring().context("the node has no routes")?;
         let configuration = wiring.configuration();
         if self.enforcement == Enforcement::On && !self.has_network && !policies::is_list_current() {
-            // The file would let pods start, but the plugin does not know yet which of them must wait for their rules.
+            // Do not install the CNI configuration yet. It would let pods start unprotected, because the plugin does
+            // not know yet which namespaces have NetworkPolicies.
             return Ok(vec![Problem::critical("the node has not read the NetworkPolicies yet", "")]);
         }
         network_file::install(configuration.clone())?;
@@ -212,7 +218,7 @@ impl RoutedNode {
         self.forwarding.iter().filter_map(|check| check.problem.clone()).collect()
     }
 
-    /// Whether a round has written the node's CNI configuration.
+    /// Whether `run_round` has written the node's CNI configuration.
     #[must_use]
     pub const fn has_network(&self) -> bool {
         self.has_network
@@ -224,7 +230,7 @@ impl RoutedNode {
         self.enforcement
     }
 
-    /// Returns each node's gateway addresses, each with the node's own addresses of the same family.
+    /// Maps the first address of each `podCIDR` (the pods' gateway) to its node's addresses of the same family.
     #[must_use]
     pub fn gateways(&self) -> BTreeMap<IpAddr, Vec<IpAddr>> {
         let mut gateways = BTreeMap::new();

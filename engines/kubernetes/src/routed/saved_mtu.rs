@@ -1,4 +1,7 @@
 //! Parses and rewrites the MTU in the configuration and the result that the runtime has saved for a pod.
+//!
+//! When cnm changes a running pod's MTU, it must change this cached copy too. Otherwise `cnm repair` would restore the
+//! old MTU from it.
 
 use libcni::cache::Attachment;
 use serde_json::Value;

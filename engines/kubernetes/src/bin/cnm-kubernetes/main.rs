@@ -76,11 +76,13 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     }
 }
 
-/// Makes the readiness probe fail until the pod network exists, and prepares the sysctls, sandboxes and locks.
+/// Prepares the container for the daemon: gives it access to the node's network sysctls and network namespaces, and
+/// protects the lock files. Also marks the pod as not ready yet.
 fn prepare() -> anyhow::Result<()> {
     files::report(Some("the node has no pod network yet"))?;
     make_network_sysctls_writable().context("make /proc/sys/net writable")?;
-    // The manifest mounts either the node's /proc/1, or its directory of sandboxes. The link survives a restart.
+    // Make the pods' network namespaces visible. The manifest mounts either their directory itself, or the node's
+    // /proc/1 at /node-init. The second case needs a symbolic link, which may exist from before a container restart.
     if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
         symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY).context("link to the node's sandboxes")?;
     }

@@ -26,8 +26,8 @@ use crate::policy::{NodeState, PolicyThread};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long reconciliation is delayed after a node has changed, so that one pass handles a burst of changes.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
-/// After this time without an event, the daemon asks whether the API still answers. A watch on a path that drops
-/// packets needs more than a minute to fail.
+/// After this time without a Node event, the daemon sends a test request to the API. If the network silently drops
+/// packets, the watch alone needs more than a minute to notice.
 const MAX_API_SILENCE: Duration = Duration::from_secs(25);
 
 /// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
@@ -51,7 +51,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             error = watcher.failure() => return Err(error),
             Some(event) = events.next() => {
                 last_contact = Instant::now();
-                // `handle` applies most changes at once. The remaining changes need a round, which is then run early.
+                // `handle` applies most changes at once. If a change needs a full reconciliation, run the next one
+                // early.
                 let is_list = matches!(event, Ok(NodeEvent::All(_)));
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);

@@ -1,4 +1,7 @@
 //! Runs `overlay-agent`, and generates its configuration from the Kubernetes nodes and the Secret with the cluster key.
+//!
+//! This is the command `cnm-kubernetes agent`, which runs only in the mode `overlay`. `overlay-agent` is the daemon
+//! that exchanges the pods' addresses with the other nodes. The cluster key is the shared secret of all agents.
 
 use anyhow::{Context, bail};
 use caps::{CapSet, Capability};

@@ -1,4 +1,7 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
+//!
+//! This is the privileged process of the mode `overlay`. The less privileged `cnm-kubernetes agent` generates the
+//! configuration. `cnm repair --watch` restores the network's firewall rules if another program deletes them.
 
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -71,6 +74,7 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
     }
 
     network_file::install(serde_json::from_str(wanted)?)?;
-    // Despite its name, `--ingress` also sets up an overlay that is a pod network.
+    // `--ingress` is named after overlays with a routing mesh, which must exist on hosts without containers. It sets up
+    // an overlay that is a pod network in the same way.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)
 }

@@ -24,7 +24,7 @@ use crate::api;
 const SECRET: &str = "cnm";
 /// The field of the Secret that has the keys.
 const KEY: &str = "key";
-/// The pause after the key could not be written.
+/// The pause before another attempt to write the cluster key to the Secret.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const HTTP_FORBIDDEN: u16 = 403;
 const HTTP_NOT_FOUND: u16 = 404;
@@ -66,7 +66,7 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     }
 }
 
-/// Whether an agent has written a key to the Secret.
+/// Whether cnm's Secret contains a cluster key for `overlay-agent`.
 pub(crate) async fn has_key(client: &Client) -> anyhow::Result<bool> {
     let parameters = ListParams::default().fields(&format!("metadata.name={SECRET}"));
     match Api::<core::Secret>::default_namespaced(client.clone()).list(&parameters).await {

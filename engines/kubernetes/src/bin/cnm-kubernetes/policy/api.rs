@@ -1,4 +1,5 @@
-//! Watches policies, pods and namespaces, and reports an Event.
+//! Watches NetworkPolicies, pods and namespaces in the Kubernetes API. Also creates the Kubernetes Event that warns of
+//! policies that are not enforced.
 //!
 //! All kinds are read as [`DynamicObject`], because the generated type of a Pod would make the image much larger.
 
@@ -23,13 +24,16 @@ use tokio::time::sleep;
 use crate::api::watch_config;
 
 const PAGE_SIZE: u32 = 200;
-/// The pause after an error. It does not grow, because new pods would be open while the watch sleeps after an outage.
+/// The pause before a failed watch is retried. There is no exponential backoff: after an API outage, the node would
+/// learn of new policies late, and new pods would be unprotected meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How long a watch must be free of errors before the API is asked whether it has recovered.
+/// After a watch has failed, how long it must be free of further errors before a test request checks that the API works
+/// again.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 pub(super) type Events = BoxStream<'static, (Kind, ObjectEvent)>;
 
+/// The watch of one kind of object. `listed` collects the objects' names while the API delivers a full list.
 struct Watch {
     api: Api<DynamicObject>,
     events: BoxStream<'static, watcher::Result<Event<DynamicObject>>>,
@@ -44,7 +48,8 @@ pub(super) fn watch(client: &Client, kind: Kind) -> Events {
         Kind::Namespace => ApiResource::erase::<core::Namespace>(&()),
         Kind::Pod => ApiResource::erase::<core::Pod>(&()),
     };
-    // Policies are listed in one page, so that the kernel never gets a mixture of an old and a new list.
+    // List the policies without pagination. Rules are written as objects arrive, so between two pages the kernel would
+    // enforce a mixture of old and new policies.
     let config = watcher::Config { page_size: (kind != Kind::Policy).then_some(PAGE_SIZE), ..watch_config(None) };
     let api = Api::all_with(client.clone(), &resource);
     let events = watcher(api.clone(), config).boxed();
@@ -87,8 +92,8 @@ impl Watch {
     }
 }
 
-/// Returns when the API answers. A watch that has recovered stays silent until an object changes, so it cannot say that
-/// itself.
+/// Polls the API until a request succeeds. The watch itself does not show that the API is back, because it delivers no
+/// event until an object changes.
 async fn wait_for_answer(api: &Api<DynamicObject>) {
     loop {
         sleep(RECOVERY_TIME).await;
@@ -98,7 +103,7 @@ async fn wait_for_answer(api: &Api<DynamicObject>) {
     }
 }
 
-/// Creates the Event of cnm's pod that says that policies are not enforced.
+/// Attaches a Kubernetes Event to cnm's pod, with the warning that NetworkPolicies are not enforced.
 pub(super) async fn warn_by_event(client: Client, settings: Settings, message: String) {
     let namespace = client.default_namespace().to_owned();
     let resource = ApiResource::erase::<core::Event>(&());

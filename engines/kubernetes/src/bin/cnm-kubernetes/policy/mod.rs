@@ -1,5 +1,10 @@
 //! The thread that enforces NetworkPolicies. It is separate from the loop that maintains the routes, because that loop
 //! waits for pings and locks, and a changed policy or a starting pod must not wait for those.
+//!
+//! The thread passes three inputs to `Enforcer`, which writes the policies' nftables table:
+//! - changes of policies, pods and namespaces, from the Kubernetes API;
+//! - the nodes' addresses, from the daemon's main loop;
+//! - requests on a Unix socket, by which the CNI plugin waits during ADD until a new pod has its rules.
 
 mod api;
 
@@ -20,26 +25,28 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// How often the table is checked. After another program has flushed it, pods are unprotected for up to this time.
+/// How often the policies' nftables table is checked. After another program has flushed it, pods are unprotected for up
+/// to this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How often the thread wakes up if there is no table to check.
+/// How often the policy thread wakes up while it has no NetworkPolicy to enforce.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the Event about unenforced policies is repeated. The API deletes an Event after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the thread has not reported for this time, the daemon exits, so that kubelet restarts it.
+/// If the policy thread has not published its status for this time, the daemon exits, so that kubelet restarts it.
 const MAX_SILENCE: Duration = Duration::from_secs(120);
 
-/// What the thread needs to know about the nodes.
+/// The data about the nodes that the daemon's main loop passes to the thread that enforces NetworkPolicies.
 #[derive(Clone, Default, PartialEq)]
 pub(crate) struct NodeState {
     pub(crate) enforcement: Enforcement,
-    /// The addresses of each node, by its gateway address.
+    /// The addresses of each node, by its gateway address (the first address of its `podCIDR`).
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// This node's address.
     pub(crate) address: Option<IpAddr>,
 }
 
+/// The main loop's handle for the thread that enforces NetworkPolicies.
 pub(crate) struct PolicyThread {
     nodes: watch::Sender<NodeState>,
     report: watch::Receiver<(Report, Instant)>,
@@ -114,7 +121,8 @@ async fn run(
             Ok(()) = nodes.changed() => {
                 let state = nodes.borrow_and_update().clone();
                 if address.is_some() && state.address != address {
-                    // The connections of the watches may use the node's old address, and would hang until a timeout.
+                    // This node's address has changed, so restart the watches. Their TCP connections may use the old
+                    // address, and would hang until a timeout.
                     client = crate::api::connect()?;
                     policies = api::watch(&client, Kind::Policy);
                     pods_and_namespaces.clear();
