@@ -1,4 +1,8 @@
-//! Traces one connection: sends its first packet, and follows the reply.
+//! Traces one connection for `cnm trace`: sends its first packet (the probe), and follows the probe and its reply.
+//!
+//! Temporary nftables chains on the host and in the containers involved (the tracer) report the packets at the
+//! beginning and end of each netfilter hook. Each such sighting is a `Hop`. `Diagnosis` infers from the last hop why a
+//! packet was lost.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +22,8 @@ use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, endpoint};
 
-/// How long a packet may take inside the host. It is less than the second after which a server repeats its SYN-ACK.
+/// How long to wait for a packet that stays inside the host. It is less than one second, because a server retransmits
+/// its SYN-ACK after that time.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How much longer the trace waits for a packet that has left by a link. ARP and neighbour discovery take 3 seconds to
 /// give up.
@@ -29,7 +34,7 @@ const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Request<'a> {
     /// The client.
     pub source: Source,
-    /// The server. Its port is 0 for ICMP.
+    /// The server's address and port. The port is 0 for ICMP.
     pub destination: SocketAddr,
     /// The protocol of the probe.
     pub protocol: Protocol,
@@ -42,7 +47,8 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Opens the container that has this address, unless it is the client.
+    /// Opens the network namespace of the container with this address. `None` if that container is the client, or if no
+    /// container has the address.
     fn open_server(&self, address: IpAddr) -> Result<Option<Namespace>, Error> {
         if matches!(&self.source, Source::Container(client, _) if client.addresses.contains(&address)) {
             return Ok(None);
@@ -212,7 +218,8 @@ impl Client<'_> {
         spots
     }
 
-    /// Makes the server and connection tracking forget the probe. Errors are ignored, because both also time out.
+    /// Resets the test packet's TCP connection, and deletes its conntrack entries. Errors are ignored, because the
+    /// server's half-open connection and the entries also time out.
     fn close(&mut self, namespaces: &[&Namespace], path: &[Hop<'_>]) {
         let may_have_arrived = path.last().is_some_and(|hop| hop.is_delivered() || hop.is_leaving());
         if self.probe.protocol == Protocol::Tcp && may_have_arrived {

@@ -1,4 +1,5 @@
-//! The link and the MAC addresses with which an injected packet arrives. Firewall rules can match both.
+//! Chooses the link and the MAC addresses for a test packet that is injected as if a link had received it. They must be
+//! the same as for a real packet, because firewall rules can match both.
 
 use std::net::IpAddr;
 
@@ -58,11 +59,11 @@ impl<'a> Entrance<'a> {
         Ok(())
     }
 
-    /// Makes the packet arrive at the bridge itself if the bridge port has a rate limit. Returns `None` if `device`
-    /// itself has a rate limit.
+    /// Keeps a test packet out of the queues of rate limits. If the bridge port has a rate limit, the packet is
+    /// injected at the bridge instead. Returns `None` if `device` itself has a rate limit.
     ///
-    /// A rate limit for incoming packets is a queue on an ifb device. A probe could wait there until the trace has
-    /// ended, and would then reach its destination, because only the trace's rules drop it.
+    /// A rate limit for incoming packets is a queue on an ifb device. The packet could wait there until the trace has
+    /// ended. It would then reach a real server, because the temporary rules that should drop it are gone.
     pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
         if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
             return Ok(Some(self));

@@ -1,5 +1,9 @@
 //! Sends the test packets (probes) of `cnm status`. They are injected at one of the host's links, and dropped after the
 //! host's last firewall rule, so that no container or other machine gets them.
+//!
+//! The probes show whether published ports can be reached, and whether containers can reach other machines. Temporary
+//! nftables chains (the tracer) report a probe at each netfilter hook, and drop it at the end. Each such sighting is a
+//! `Hop`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -50,7 +54,7 @@ pub struct HostProbes<'a> {
     /// the host, and must outlive the injector.
     injector: Injector,
     session: Session<'a>,
-    /// The host's neighbour and forwarding entries.
+    /// The host's neighbour and FDB entries.
     entries: Vec<ListedEntry>,
     /// The indexes of the links at which a probe has vanished before the firewall. They get no further probes.
     silent_links: Vec<u32>,
@@ -59,7 +63,7 @@ pub struct HostProbes<'a> {
 }
 
 impl<'a> HostProbes<'a> {
-    /// Begins to trace the host.
+    /// Installs the temporary nftables chains that report and drop the test packets on the host.
     pub fn start(host: &'a Namespace) -> Result<Self, Error> {
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
@@ -189,7 +193,8 @@ impl<'a> HostProbes<'a> {
         }
     }
 
-    /// Injects a packet of `probe` at an entrance, and returns its hops.
+    /// Injects `packet` at the link that `entrance` names, and returns the netfilter hooks at which the packet was
+    /// seen.
     fn inject(
         &mut self,
         entrance: Entrance<'_>,

@@ -1,4 +1,6 @@
 //! Resolves a name as a container would: with its own `hosts` and `resolv.conf`, from its own network namespace.
+//!
+//! `cnm trace` uses this when its destination is a name instead of an address.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

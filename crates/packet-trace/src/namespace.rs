@@ -1,4 +1,5 @@
-//! The network namespace of the host or a container: its links, addresses, routes and neighbours.
+//! Reads the links, addresses, routes and neighbours of the host or a container, to explain the path of a traced
+//! packet.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,16 +24,16 @@ pub struct Container {
     pub netns: String,
     /// The container's addresses in all its networks.
     pub addresses: Vec<IpAddr>,
-    /// The name of the container's network, if all its networks are internal.
+    /// The name of one of the container's networks, if all of them have the option `internal` (no outside access).
     pub internal_network: Option<String>,
 }
 
 /// An opened network namespace. Its links and addresses are read once.
 #[derive(Debug)]
 pub struct Namespace {
-    /// `the host`, or the name of the container.
+    /// The name for messages: `the host`, or the name of the container.
     pub(crate) name: String,
-    /// `None` for the host.
+    /// The handle for entering a container's network namespace. `None` for the host.
     sandbox: Option<Sandbox>,
     pub(crate) internal_network: Option<String>,
     /// The links, by index.

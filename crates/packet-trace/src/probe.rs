@@ -1,4 +1,5 @@
-//! The packets of a probe, and the patterns by which the firewall recognises them.
+//! Builds the test packet (probe) of a trace, and the byte patterns by which the trace's nftables rules recognise the
+//! probe and its reply.
 //!
 //! NAT may change every address and port. So a probe carries a random id where NAT leaves it alone, and where a reply
 //! repeats it: in TCP's sequence number, in the data of an echo request, or in the name of a DNS query.
@@ -34,7 +35,8 @@ const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
 /// The first byte of the flags in a recursive DNS query, and in its response.
 const DNS_QUERY: u8 = 0x01;
 const DNS_RESPONSE: u8 = 0x81;
-/// The base of a TCP probe's window size. The window's lower bits carry `Probe::number`.
+/// The base of a TCP test packet's window size. The window's lower bits carry `Probe::number`, which tells successive
+/// test packets apart.
 const FIRST_WINDOW: u16 = 32768;
 
 /// The protocol of a probe.
@@ -74,12 +76,13 @@ pub(crate) struct Signature {
     pub(crate) pattern: Pattern,
 }
 
-/// The first packet of a connection.
+/// A test packet that looks like the first packet of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Probe {
     pub(crate) protocol: Protocol,
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
+    /// The random value by which the trace recognises this packet and its reply, even after NAT.
     pub(crate) id: u32,
     /// Distinguishes TCP and UDP probes that have the same id. A UDP probe carries the number as DNS's count of
     /// additional records, so the query is valid only with the number 0.
@@ -142,7 +145,8 @@ impl Probe {
         headers.transport[offset..offset + 2] == self.encoded_number()
     }
 
-    /// Returns the signatures of the probe, and of every packet that it can cause.
+    /// Returns the byte patterns that identify this test packet, and every packet that it can cause: replies, ICMP
+    /// errors, TCP resets and enclosing VXLAN packets.
     pub(crate) fn signatures(&self) -> Vec<Signature> {
         let id = self.id.to_be_bytes().to_vec();
         let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
@@ -165,7 +169,8 @@ impl Probe {
         let plain = |role, pattern| Signature { role, is_tunnelled: false, pattern };
         let mut signatures = Vec::new();
         if self.protocol == Protocol::Udp {
-            // Only DNS servers repeat the id. The replies of other servers are recognised by their destination.
+            // A UDP probe is a DNS query, and only a DNS server copies its id into the reply. Recognise the replies of
+            // other servers by their destination: the probe's source address and port.
             let to_port = pattern(UDP, [(DESTINATION_PORT, self.source.port().to_be_bytes().to_vec())]);
             signatures.push(plain(Role::Reply, Pattern { destination: Some(self.source.ip()), ..to_port }));
         }

@@ -1,4 +1,8 @@
-//! Sends a probe from a container or the host, or makes it arrive from another machine.
+//! Sends the test packet (probe) of `cnm trace`.
+//!
+//! A probe from the host or a container is sent through a raw socket in that network namespace. A probe "from another
+//! machine" is imitated: it is built on this host, and injected at the link where that machine's packets would arrive.
+//! If they would arrive through a VXLAN tunnel, the probe is wrapped in a VXLAN packet.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +27,8 @@ pub enum Source {
     Host(Option<IpAddr>),
     /// A container on this host, optionally with one of its addresses.
     Container(Container, Option<IpAddr>),
-    /// Another machine. The probe is created on this host, and its reply does not leave.
+    /// Another machine, which is only imitated. The test packet is injected on this host with the machine's source
+    /// address, and the reply is dropped before it leaves.
     Elsewhere {
         /// The machine's address.
         address: IpAddr,
@@ -50,7 +55,7 @@ pub(crate) fn send_raw(
     Ok(bound.and_then(|()| socket.send_to(packet, &destination.into())).map(drop))
 }
 
-/// The place at which the packets of another machine arrive.
+/// Injects test packets at the link where another machine's real packets would arrive.
 pub(crate) struct Arrival<'a> {
     pub(crate) namespace: &'a Namespace,
     pub(crate) link: &'a Link,

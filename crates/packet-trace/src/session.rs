@@ -1,4 +1,8 @@
-//! Traces the packets of a probe in several network namespaces at once.
+//! Follows a test packet (probe) and its replies through several network namespaces at once.
+//!
+//! Each namespace gets a `Tracer`: temporary nftables chains that report matching packets at each netfilter hook. A
+//! `Signature` is the byte pattern of one kind of packet, such as the request or the reply. The reported events are
+//! joined into a path: the list of places (hops) at which one packet was seen.
 
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -16,7 +20,7 @@ use crate::probe::{Role, Signature};
 pub(crate) struct Session<'a> {
     signatures: Vec<Signature>,
     traced: Vec<TracedNamespace<'a>>,
-    /// What this kernel cannot trace.
+    /// Descriptions of the places that this kernel cannot trace, such as the inside of bridges, for the user.
     pub(crate) blind: Vec<String>,
 }
 
@@ -50,7 +54,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Keeps the answers of `reject` rules from leaving by the link at which a probe is injected.
+    /// Drops the TCP resets and ICMP errors that `reject` rules send out of `link` in response to an injected packet.
+    /// They would go to a machine that has never sent that packet.
     pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
             // Ignore the error of a kernel without the egress hook. An answer may then leave, which is harmless: its

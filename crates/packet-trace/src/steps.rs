@@ -1,4 +1,7 @@
-//! Turns the hops of a packet into the few steps that a person wants to read.
+//! Turns the raw trace of a packet into the lines (steps) that `cnm trace` prints, like `masqueraded as 192.0.2.1`.
+//!
+//! The raw trace has a `Hop` for the beginning and the end of each netfilter hook that the packet has passed. Only hops
+//! at which something happens, such as routing, NAT or delivery, become steps.
 
 use std::net::SocketAddr;
 
@@ -123,7 +126,8 @@ impl<'a> StepList<'a> {
     }
 }
 
-/// Says who has redirected a packet to `target` after the checkpoint of `hop`.
+/// Describes the NAT rule that has changed a packet's destination to `target`. `hop` is the last sighting of the packet
+/// before that change.
 pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<String, Error> {
     for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
         let is_own =

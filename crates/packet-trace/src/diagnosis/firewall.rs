@@ -1,4 +1,7 @@
-//! Explains the loss of a packet inside a netfilter hook.
+//! Explains the loss of a traced packet inside a netfilter hook: names the rule that has dropped it and the program
+//! that manages the rule, and advises how to allow the packet.
+//!
+//! A `Hop` is a sighting of the packet at the beginning or end of a hook, with the rules that have matched afterwards.
 
 use cni::Error;
 use model::{is_endpoint_group, is_shared_group};
@@ -12,7 +15,8 @@ pub(super) const ICC_ADVICE: &str = "connect both containers to a network withou
 pub(super) const INTERNAL_ADVICE: &str = "also connect the container to a network that is not internal";
 const SHARE_ADVICE: &str = "connect both containers to the same network";
 
-/// The network options that drop packets: the beginning of the chain's name, the option, and advice.
+/// cnm's network options that drop packets on purpose. Each entry has the name prefix of the chain that implements the
+/// option, the option's name, and advice for the user.
 const OPTIONS: [(&str, &str, &str); 8] = [
     ("isolate-internal", "internal", INTERNAL_ADVICE),
     ("isolate-all", "internal", INTERNAL_ADVICE),
@@ -36,7 +40,8 @@ const OWNERS: [(&str, &str); 8] = [
     ("f2b-", "fail2ban"),
     ("libvirt", "libvirt"),
 ];
-/// The chain prefixes of kube-router, and the tables of kube-network-policies and cnm.
+/// The names that identify rules for Kubernetes NetworkPolicies: the chain prefixes of kube-router, and the tables of
+/// kube-network-policies and cnm.
 const POLICY_ENGINES: [&str; 5] =
     ["KUBE-ROUTER-", "KUBE-POD-FW-", "KUBE-NWPLCY-", "kube-network-policies", netfilter::policy_table::NAME];
 /// The chains that cnm and Docker create for the administrator's own rules.
@@ -118,8 +123,8 @@ fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
     if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
         return None;
     }
-    // A policy (which has no handle) belongs to ufw if the packet has passed a chain `ufw-user-…` in the same table:
-    // that shows that ufw is active, and an active ufw sets the policies.
+    // A `rule` without a handle is a chain's default policy. An active ufw sets these policies, and a jump to a chain
+    // `ufw-user-…` in the same table shows that ufw is active.
     let leads_to_ufw = |other: &MatchedRule| matches!(&other.action, Action::Jump(chain) if is_ufw_user_chain(chain));
     if rule.handle.is_none() && hop.rules.iter().any(|other| other.table() == rule.table() && leads_to_ufw(other)) {
         return Some("ufw");

@@ -1,4 +1,7 @@
 //! Explains the loss of a packet between two network namespaces, or after it has left the host.
+//!
+//! The trace sees a packet only in netfilter hooks; each sighting is a `Hop`. A link drops packets without any trace
+//! event, so the cause is inferred from the state of the links, bridge ports and neighbour entries after the last hop.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Finds out why a packet did not get further than its last hop.
+//! Finds out why a test packet (probe) of `cnm trace` or `cnm status`, or its reply, was lost.
 //!
 //! A hop is the beginning or end of a netfilter hook at which the packet was seen. The last hop says which part of the
 //! kernel had the packet next: a firewall, routing, a link or a socket. Each has a submodule that reads the state of

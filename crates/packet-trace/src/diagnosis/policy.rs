@@ -1,4 +1,7 @@
 //! Explains what cnm's rules for Kubernetes NetworkPolicies have decided about a packet.
+//!
+//! A `Hop` is a sighting of the traced packet in a netfilter hook, with the rules that have matched there. As in
+//! Kubernetes, a pod is isolated if a policy selects it: the pod then gets only the connections that a policy allows.
 
 use cni::Error;
 use model::pod_policy::Direction;
@@ -15,7 +18,8 @@ fn decisions(hop: &Hop<'_>) -> Result<Vec<Decision>, Error> {
     Ok(decisions)
 }
 
-/// Returns a sentence for each isolated pod whose policies have allowed the packet in this hop.
+/// Returns the lines of `cnm trace` that say which NetworkPolicy rule has allowed the packet at `hop`. The client's
+/// egress and the server's ingress each get a line if a policy restricts them.
 pub(crate) fn describe_permits(hop: &Hop<'_>) -> Result<Vec<String>, Error> {
     let describe = |decision: &Decision| {
         Some(format!("{}; allowed by {}", describe_isolation(decision), decision.allowed_by.as_ref()?))

@@ -1,4 +1,7 @@
 //! Explains how a packet is routed, or why it is not.
+//!
+//! The trace sees a packet only in netfilter hooks; each sighting is a `Hop`. It does not show the route, so these
+//! functions repeat the kernel's lookup with the packet's addresses, as `ip route get` does.
 
 use std::net::IpAddr;
 
@@ -36,7 +39,8 @@ pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     }
 }
 
-/// Returns the hop after the last route lookup of a packet. Masquerading has not changed its source yet.
+/// Returns the last point at which the packet entered the postrouting hook after being routed. There, the output link
+/// is known, and masquerading has not changed the source yet.
 pub(super) fn last_routed<'a, 'n>(path: &'a [Hop<'n>]) -> Option<&'a Hop<'n>> {
     routed_hops(path).into_iter().rfind(|hop| hop.is_at(Layer::Ip, HookPoint::Postrouting, Position::First))
 }

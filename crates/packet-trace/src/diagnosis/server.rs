@@ -1,4 +1,7 @@
-//! Explains why a delivered packet gets no reply.
+//! Explains why a traced packet gets no reply although it has passed the input hook of its destination. For example,
+//! the server may listen only on 127.0.0.1.
+//!
+//! In this file, `hop` is the last sighting of the packet: its network namespace, and its headers after NAT.
 
 use std::net::{IpAddr, SocketAddr};
 
