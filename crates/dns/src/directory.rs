@@ -157,7 +157,8 @@ impl Directory {
     /// Returns the DNS domain of a network, or an empty string if it has no domain. `name` is the file name of the
     /// network.
     ///
-    /// COMPAT(0.1.0): returns `None` if the domain was never saved, because 0.1.0 or earlier connected all containers.
+    /// COMPAT(0.1.0): returns `None` if the domain was never saved. That release and earlier ones did not save it, so
+    /// it is missing until a later release connects a container to the network.
     #[must_use]
     pub fn read_domain(&self, name: &str) -> Option<String> {
         Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())
@@ -205,7 +206,8 @@ impl Directory {
         self.remove_other_kind(network, content)
     }
 
-    /// Deletes the stale file that remains under the old name when a network changes between internal and regular.
+    /// Deletes the stale file that remains when a network's option `internal` changes. The file name depends on that
+    /// option: `NAME%int` for an internal network, and `NAME` otherwise.
     pub(crate) fn remove_other_kind(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
         let other_suffix = if content.internal { "" } else { INTERNAL };
         remove(&self.network_path(network, other_suffix))

@@ -112,8 +112,8 @@ impl DnsServer for HostDns {
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
         let check = if has_sockets { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
-        // A container of an earlier release may have no sandbox file. Its DNS works as long as that release's DNS
-        // server listens on the gateways.
+        // Earlier releases did not always register a container's network namespace, so the resolver may have no sockets
+        // in it. Such a container queries its gateway, which works while the old DNS server listens there.
         if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }

@@ -10,6 +10,8 @@
 //!
 //! The `ID` of a container on another host is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
 //! round-trip time to that host.
+//!
+//! For example, `@192.0.2.2/c1 10.1.0.3 fd00::3 web,www` is the container `c1` on the host 192.0.2.2, with two names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};

@@ -11,7 +11,8 @@ const COOKIE: &str = "\ncookie ";
 /// The optional last line, which marks a sandbox in which the runtime has its own resolver.
 const OWN_RESOLVER: &str = "\nown-resolver";
 
-/// The sandbox of an attachment.
+/// The content of a file in `/run/cnm-dns/sandboxes`. It names a container's network namespace, in which the resolver
+/// must open its DNS sockets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxFile {
     /// The path of the sandbox's network namespace.

@@ -1,8 +1,11 @@
-//! Takes over from 0.1.0-beta, whose `dnsname` ran aardvark-dns. The resolver reads the same files, so no name is lost.
-//! 0.1.0-beta and 0.1.0 did not save the domain of a network.
+//! Keeps container DNS working after an upgrade, while the DNS server or the files of an earlier release still exist.
 //!
-//! The resolver of 0.1.0 is called *outdated*: it does not know the requests `catch-up`, `add` and `version`, nor
-//! `check` without a tag.
+//! The earlier releases differ as follows:
+//! - 0.1.0-beta ran aardvark-dns instead of `cnm-resolver`. Both servers read the same network files, so no name is
+//!   lost when aardvark-dns is stopped.
+//! - The resolver of 0.1.0 is called *outdated*. Its control socket does not know the requests `catch-up`, `add` and
+//!   `version`, nor `check` without an argument.
+//! - Neither release saved the DNS domain of a network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +32,7 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
 /// Whether the DNS server of an earlier release listens on the gateways. All containers of 0.1.0-beta, and the Docker
 /// containers of 0.1.0, send their queries only to a gateway.
 ///
-/// `response` is the resolver's response to `check` without a tag. `unknown request` shows that 0.1.0 is running.
+/// `response` is the resolver's response to `check` without an argument. `unknown request` shows that 0.1.0 is running.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
