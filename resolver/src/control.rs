@@ -1,5 +1,8 @@
 //! The resolver's main loop: handles the plugins' requests on the control socket, and notices network namespaces that
 //! are deleted without DEL.
+//!
+//! The resolver has DNS sockets inside each container's network namespace (sandbox). An open socket keeps its namespace
+//! alive, so the resolver must close the sockets when the container is gone.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -88,7 +91,8 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
     // The plugin's PID is needed to open a sandbox path that exists only in the plugin's mount namespace.
     let peer = stream.peer_cred()?.pid();
-    // A tag identifies an attachment. `crates/dns/src/request.rs` describes the requests.
+    // `tag` is the name of a file in /run/cnm-dns/sandboxes, which holds the path of a container's network namespace.
+    // `crates/dns/src/request.rs` describes the requests.
     let problem = match request.trim().split_once(' ') {
         Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
         None if matches!(request.trim(), "ready" | "version") => None,

@@ -39,8 +39,8 @@ pub(crate) struct Health {
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever responded. Until a server has responded in a sandbox, `Handler` may also query it
-    /// from the host's network namespace.
+    /// Whether the server has ever responded. As long as queries from a container's network namespace have never got a
+    /// response, `Handler` may also send them from the host's namespace.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -92,7 +92,10 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
     loop {
         // After NXDOMAIN, no further server is queried. Only the servers that are already queried can override it.
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
-        // The deadline is the time to query the next server, or else to use the fallback, or else to give up.
+        // Choose how long to wait for the pending servers:
+        // - If another server can be queried, until that query is due.
+        // - If an NXDOMAIN or error response is held back, until the client should get that response.
+        // - Otherwise, until all queries have timed out.
         let deadline = if asks_next {
             pending.iter().map(|server| server.silent_since + NEXT_SERVER).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {

@@ -1,6 +1,8 @@
-//! Answers or forwards the queries of one sandbox, or of one gateway.
+//! Decides what happens to each DNS query: a container's name is answered directly, and other queries are forwarded to
+//! upstream servers.
 //!
-//! A gateway is the host's address in a container network. In a `NetworkIndex`, the field `servers` lists the gateways,
+//! There is one `Handler` for the sockets in each container's network namespace (sandbox), and one for each gateway. A
+//! gateway is the host's address in a container network. In a `NetworkIndex`, the field `servers` lists the gateways,
 //! and the field `forward` lists the configured upstream servers.
 
 use std::cell::RefCell;

@@ -1,4 +1,7 @@
 //! Takes over the sockets and the lock of the resolver that ran before an upgrade, so that no query is lost.
+//!
+//! The old resolver executes the new binary with these descriptors left open. Before the new resolver binds a socket,
+//! it looks here for an inherited socket with the same network namespace and address.
 
 use std::collections::HashMap;
 use std::fs::{self, File};

@@ -44,8 +44,9 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
         };
     }
 
-    // No container has the name. A network's domain, like `dns.podman`, exists itself although it has no address. Only
-    // containers have names below that domain, so an unknown name there is not forwarded.
+    // No container has the name. If it is a network's domain, like `dns.podman`, it must not get NXDOMAIN, because
+    // names below it exist. An unknown name below that domain gets NXDOMAIN without being forwarded, because only
+    // containers have names there.
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
         Lookup::OtherRecords
     } else if networks.iter().any(|network| network.is_in_domain(name)) {

@@ -1,4 +1,7 @@
-//! The containers of one network, by name and by address.
+//! Indexes the containers of one network: by name for A and AAAA queries, and by address for PTR queries.
+//!
+//! An overlay network also has containers on other hosts. If several containers share a name, their addresses are
+//! sorted by distance, so that clients prefer the nearest container.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;

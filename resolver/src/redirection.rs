@@ -1,8 +1,12 @@
 //! Redirects a sandbox's DNS queries to the resolver's sockets in that sandbox.
 //!
-//! The sockets avoid port 53, so that the container can run its own DNS server. There are two methods of redirection.
-//! Stateless nftables rules are preferred. They need one socket per DNS server address, because only the socket's port
-//! shows which source address a response must get. NAT needs conntrack, which slows all connections of the sandbox.
+//! The sockets avoid port 53, so that the container can run its own DNS server. For example, a UDP query to
+//! 127.0.0.11:53 is redirected to 127.0.0.11:253. There are two methods:
+//! - Stateless nftables rules, which are preferred, rewrite each query and response. They need one socket per DNS
+//!   server address, because only the socket's port shows which source address a response must get.
+//! - NAT is the fallback. It needs conntrack, which slows all connections of the sandbox.
+//!
+//! A "foreign resolver" is another DNS server that already uses 127.0.0.11 in the sandbox, such as Docker's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -266,9 +270,10 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
-/// The evidence is an unconnected UDP socket with that address, and with a port outside of `PORTS`. There are two
-/// exceptions. A socket on port 53 in `inherited` is the resolver's own. And if cnm's rules already redirect
-/// 127.0.0.11, the socket belongs to a client.
+/// The evidence is an unconnected UDP socket with that address, and with a port that this resolver does not use for
+/// redirection (`PORTS`). Such a socket proves nothing in two cases:
+/// - `inherited` has a socket on 127.0.0.11:53. Then the socket is this resolver's own, from before an upgrade.
+/// - cnm's rules already redirect 127.0.0.11. Then the socket belongs to a client.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));

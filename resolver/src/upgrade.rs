@@ -1,4 +1,8 @@
 //! Upgrades from the resolver of 0.1.0, and downgrades to it.
+//!
+//! When its binary is replaced, a running resolver normally executes the new binary, and passes on its sockets. The
+//! resolver of 0.1.0 can neither pass on nor inherit sockets. It also listens directly on port 53 of the gateways (the
+//! host's addresses in the container networks), whereas later releases redirect that port.
 
 use std::io;
 use std::net::IpAddr;
