@@ -17,7 +17,8 @@ use crate::published_ports::CurrentNetworks;
 /// The running plugin processes and the cached lookups that the plugin calls of one command share.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// The cached network configurations, from which CHECK and REPAIR get the current `acceptPublishedPorts`.
+    /// The networks' current configurations. CHECK and REPAIR otherwise use the configuration that was saved at ADD,
+    /// but take the key `acceptPublishedPorts` from here.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,

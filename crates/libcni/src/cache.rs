@@ -1,4 +1,5 @@
-//! The attachments that libcni saves in `/var/lib/cni/results`, one file for each.
+//! The attachments that libcni saves in `/var/lib/cni/results`, one file for each. An attachment is one container
+//! interface in one network, with the arguments and the result of its ADD.
 //!
 //! The files have the names and the format that Go's libcni uses. So `cnm` can detach what podman, cnitool and other
 //! users of that library have attached, and those programs can detach what `cnm` has attached.
@@ -127,8 +128,8 @@ impl Attachment {
         })
     }
 
-    /// Returns the attachment's identity: network name, container id and interface name. cnm tags links and firewall
-    /// rules with this identity, to record who owns them.
+    /// Returns the attachment's identity: network name, container id and interface name. cnm records this identity in
+    /// link aliases and firewall rules, to find them again.
     pub fn owner(&self) -> Owner {
         Owner::new(&self.network, &self.container_id, &self.ifname)
     }
@@ -203,8 +204,8 @@ pub struct Cache {
 pub struct CacheContent {
     /// The valid attachments, sorted by file name.
     pub attachments: Vec<Attachment>,
-    /// The runtime's attachments to Multus whose interfaces are already in `attachments`, under the network that
-    /// Multus has called.
+    /// The duplicates that Multus causes. A pod's first interface is saved twice: by the runtime under Multus's
+    /// network, and by Multus under the real network. This list has the runtime's copies.
     pub delegated: Vec<Attachment>,
     /// Files that cannot be read, and the reasons.
     pub invalid_files: Vec<(PathBuf, String)>,
@@ -246,7 +247,8 @@ impl Cache {
 
     /// Returns the directories in which libcni saves results: Multus's, the default and cri-dockerd's.
     ///
-    /// Multus's is first: if the runtime has a file of the same name, only Multus's file lists the network's plugins.
+    /// Multus's directory is first: if the runtime has a file of the same name, only Multus's file lists the network's
+    /// plugins.
     fn all_results(&self) -> [PathBuf; 3] {
         [self.directory.join("multus/results"), self.results(), self.directory.join("cache/results")]
     }

@@ -237,8 +237,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Adds the network of the next file. A second file with the same network name is invalid, unless one of the two
-    /// files only leads to the network of the other.
+    /// Adds the network from one configuration file. A second file with the same network name is invalid, unless one of
+    /// the two files is a wrapper that Multus or Istio has generated from the other.
     fn add_network(&mut self, network: NetworkConfig) {
         let Some(earlier) = self.networks.iter_mut().find(|earlier| earlier.name == network.name) else {
             return self.networks.push(network);
@@ -319,7 +319,9 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for text in BUILT_IN {
         let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
         if content.networks.iter().all(|other| other.name != network.name) {
-            // `disableGC` is meant for copies of the example file. No other runtime sees a built-in network.
+            // The built-in `bridge` comes from an example file. Its `disableGC` protects a copy in `/etc/cni/net.d`
+            // from CRI-O's GC, which would disconnect other runtimes' containers. CRI-O cannot see a built-in network,
+            // so allow GC.
             content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }

@@ -1,4 +1,5 @@
-//! Containers of podman, nerdctl and other users of libcni, found by the attachments that they have saved.
+//! Finds a container by the name or id that a user types, and names containers in messages. Both use the CNI results
+//! that podman, nerdctl and other runtimes save in `/var/lib/cni/results`.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,8 @@
 //! The configuration keys that only cnm's plugins have. Other projects' plugins of the same names ignore them, without
 //! an error.
+//!
+//! For example, the reference plugin `bridge` ignores `"internal": true`, and leaves the network open. cnm uses this
+//! list to prefer its own plugins for such a network, and to report keys that would be ignored.
 
 use cni::json::{Json, Node};
 
@@ -53,7 +56,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
-    // No pod loses its isolation without this key, because the Kubernetes daemon adds the same routes.
+    // This key is not `Safety`: if a plugin ignores it, cnm's Kubernetes daemon still adds the same routes.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

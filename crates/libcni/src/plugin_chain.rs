@@ -92,9 +92,9 @@ impl<'a> PluginChain<'a> {
 
     /// Returns the request for ADD: [`PluginChain::request`] plus up to two cnm-specific keys.
     ///
-    /// `STRICT_PORTS` makes `portmap` fail if it cannot publish a port. `KEEP_NEXT_ADDRESS` is for Docker and podman:
-    /// `host-local` normally continues its search after the last assigned address, and with this key a requested
-    /// address does not count as the last one.
+    /// - `STRICT_PORTS` makes `portmap` fail if it cannot publish a port.
+    /// - `KEEP_NEXT_ADDRESS` is for Docker's and podman's networks. `host-local` searches for a free address after the
+    ///   one that it assigned last. With this key, a static address does not move that starting point.
     fn add_request(&self, plugin: &Plugin, prev_result: Option<&Object>) -> Value {
         let mut request = self.request(plugin, prev_result);
         if plugin.kind() == PluginKind::Portmap {

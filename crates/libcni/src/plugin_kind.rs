@@ -1,4 +1,5 @@
-//! The plugins that the runtime treats in a special way.
+//! The CNI plugins that `cnm` recognises by a configuration's `type`, for example to know whether a network gives its
+//! containers a link.
 
 /// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,9 @@
 //! Applies the current value of a network's `acceptPublishedPorts` to its running containers. This key of the plugin
 //! `firewall` decides whether cnm adds accept rules for published ports to another firewall, like ufw.
 //!
-//! The kernel has one set of accept rules per network. If CHECK and REPAIR got the value that was saved with each
-//! container, repairing an old container would undo a later change of the key.
+//! CHECK and REPAIR normally get the configuration that was saved when the container was connected. But all containers
+//! of a network share one set of accept rules. With the saved value, repairing an old container would undo a later
+//! change of the key for the whole network.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -87,7 +88,7 @@ impl CurrentNetworks {
         if applied_at <= newest.saved_at {
             return setting_of(&newest.network);
         }
-        // Treat a damaged file as `"acceptPublishedPorts": false`, which is the safe value.
+        // Treat a damaged file as `"acceptPublishedPorts": false`, which opens no port.
         match fs::read_to_string(&record).unwrap_or_default().trim() {
             "null" => None,
             text => Some(Json::Bool(text == "true")),

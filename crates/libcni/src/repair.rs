@@ -75,9 +75,9 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
-    // A repair can race with the runtime's DEL, and restore rules that DEL has just removed. The driver (the main
-    // plugin, like `bridge`) gets DEL last, and cnm's drivers then remove such rules again. Another project's driver
-    // would leave them behind, so skip the container if such a driver is installed.
+    // `cnm repair --watch` (`HostOnly`) can race with the runtime's DEL, and restore rules that DEL has just removed.
+    // The main plugin, like `bridge`, gets DEL last, and cnm's version of it then removes such rules again. Another
+    // project's version would leave them behind, so skip the container if that version is installed.
     if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
@@ -123,8 +123,10 @@ pub fn repair(
 
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.name);
-        // Skip cnm's plugins if another project's plugin has connected the container. Skip another project's driver if
-        // it uses a third-party IPAM plugin, because only cnm's drivers can be told not to call that IPAM plugin.
+        // Skip a plugin in two cases:
+        // - It is cnm's, but another project's plugin has connected the container.
+        // - It is another project's, and has a third-party IPAM plugin. A repair never calls such an IPAM plugin, and
+        //   only cnm's plugins can be told to leave out that call.
         let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());
@@ -181,7 +183,8 @@ fn may_drop_by_default() -> bool {
     !netfilter::HostFirewall::new(linux::is_own_address).default_drop_chains().is_ok_and(|chains| chains.is_empty())
 }
 
-/// Moves `firewall` before `portmap`, so that ports which must stay closed are never open during the repair.
+/// Moves `firewall` before `portmap`. Outdated accept rules are then removed before `portmap` restores the published
+/// ports, so a port that must stay closed is never reachable.
 fn put_firewall_before_portmap(network: &mut NetworkConfig) {
     let position = |kind| network.plugins.iter().position(|plugin| plugin.kind() == kind);
     if let Some(portmap) = position(PluginKind::Portmap)
@@ -219,8 +222,10 @@ fn reason_for_foreign(attachment: &Attachment) -> &'static str {
     if attachment.result.is_none() { "its ADD has not ended" } else { "another project's plugin has connected it" }
 }
 
-/// Returns why a network cannot be checked, or `None` if it can. CHECK exists since CNI 0.4.0, which has the same
-/// result format as 0.3. So a 0.3 network with only cnm's plugins is changed to 0.4.0.
+/// Returns why a network cannot be checked, or `None` if it can.
+///
+/// CHECK exists since CNI 0.4.0, which has the same result format as 0.3. So if `network` has version 0.3 and only
+/// cnm's plugins, this function sets its version to 0.4.0, in memory only.
 fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Option<String>, Error> {
     let version = network.known_version()?;
     if network.disable_check {

@@ -1,4 +1,5 @@
-//! Finds the endpoint of a saved attachment in the kernel.
+//! Finds a container's network namespace and link (together, its endpoint) from the CNI result that its runtime has
+//! saved. Commands like `cnm repair` and `cnm prune` do this before they call a plugin.
 //!
 //! The saved path of a network namespace is only a hint: `/proc/PID/ns/net` belongs to another process after a reboot,
 //! and Apptainer's path exists only in Apptainer's mount namespace. So this module searches for the endpoint's link.
@@ -69,7 +70,7 @@ pub struct Endpoint {
     /// identified with certainty.
     pub link: Option<(Netns, Link)>,
     /// Whether a container may still use the endpoint's addresses. True in case of doubt, because `cnm prune` releases
-    /// the addresses otherwise.
+    /// the addresses if this is false.
     pub is_in_use: bool,
 }
 
@@ -97,8 +98,9 @@ impl Locator {
     }
 
     /// Returns a working path to an attachment's network namespace, or `attachment.netns` if none is found.
-    /// `attachment.netns` alone is not enough: all Apptainer containers have the same path there, each in its own mount
-    /// namespace.
+    ///
+    /// The saved path `attachment.netns` may not work: Apptainer saves the same path for all containers, and that path
+    /// exists only in each container's own mount namespace.
     pub fn path(&self, attachment: &Attachment) -> String {
         let path = self.locate(attachment).netns;
         if path.is_empty() { attachment.netns.clone() } else { path }

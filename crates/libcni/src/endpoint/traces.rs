@@ -1,4 +1,5 @@
-//! Recognises an attachment's link in a sandbox.
+//! Finds the link that an ADD has created inside a container's network namespace. This is needed if no veth on the host
+//! leads to the container, as with macvlan.
 //!
 //! cnm's links have a mark: a name or alias that identifies the attachment. Other links are recognised by their traces
 //! in the saved result: the interface name, the MAC address and the IP addresses.
@@ -71,7 +72,8 @@ impl<'a> Traces<'a> {
             if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
-            // The match is uncertain. An empty path keeps DEL out of a namespace that may be another container's.
+            // The link may belong to another container. Pass the namespace's path to DEL only if an address matches,
+            // and the path is not in `/proc`, where PIDs are reused.
             let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
@@ -81,9 +83,9 @@ impl<'a> Traces<'a> {
     /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
     /// link's sandbox.
     ///
-    /// Returns false if the runtime may have called a meta plugin like Multus, which is when neither `needs_link` nor
-    /// `had_veth` is set. Multus passes cnm a different network name than the runtime has saved, so even the
-    /// attachment's own link would seem to have another owner.
+    /// Always returns false if neither `needs_link` nor `had_veth` is set, because the runtime may then have called a
+    /// meta plugin like Multus. The alias is derived from the network name, and Multus passes cnm a different name than
+    /// the runtime has saved. So even the attachment's own link would seem to belong to another attachment.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };

@@ -1,4 +1,4 @@
-//! The keys of the chained plugins `portmap` and `bandwidth`.
+//! Reads the settings of the chained plugins `portmap` and `bandwidth` from a network's configuration.
 
 use std::net::IpAddr;
 

@@ -69,7 +69,7 @@ impl<'a> DriverConf<'a> {
         matches!(self.0.get("vlan"), Ok(Some(_)))
     }
 
-    /// Whether the bridge exists independently of the network. Fails if `unmanaged` is not a boolean.
+    /// Whether the network uses an existing bridge that cnm does not manage. Fails if `unmanaged` is not a boolean.
     pub fn is_unmanaged(&self) -> Result<bool, Error> {
         self.0.flag("unmanaged")
     }

@@ -1,4 +1,4 @@
-//! The keys of the IPAM plugins.
+//! Reads a network's subnets, address ranges and other IPAM settings from the `ipam` objects in its configuration.
 
 use std::net::IpAddr;
 

@@ -58,8 +58,8 @@ impl OverlayConf<'_> {
         self.0.flag("podNetwork").unwrap_or_default()
     }
 
-    /// Whether the hosts find each other by `overlay-agent`. The alternatives are static lists (`peers`, `fdb`),
-    /// multicast (`group`) and EVPN.
+    /// Whether the overlay's hosts discover each other through the daemon `overlay-agent`. The alternatives are static
+    /// lists (`peers`, `fdb`), multicast (`group`) and EVPN.
     pub fn uses_agent(&self) -> bool {
         let names_hosts = ["peers", "group", "fdb"].iter().any(|key| matches!(self.0.get(key), Ok(Some(_))));
         !names_hosts && self.0.text("controlPlane").is_ok_and(|name| name != Some("evpn"))
