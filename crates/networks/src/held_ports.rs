@@ -1,4 +1,7 @@
-//! Finds out which container holds each published host port, for both backends of `portmap` (nftables and iptables).
+//! Finds out which container publishes each host port, to detect two containers that want the same port.
+//!
+//! The ports are read from `portmap`'s DNAT rules in nftables and iptables. A port's holder is the container to whose
+//! address the rule forwards.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;

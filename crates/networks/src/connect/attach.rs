@@ -1,4 +1,5 @@
-//! Connects a sandbox to a network: the sequence that `cnm connect` and the drivers of podman and Docker share.
+//! Connects a sandbox (a container's network namespace) to a network: the sequence that `cnm connect` and the drivers
+//! of podman and Docker share.
 
 use std::fs::File;
 

@@ -54,9 +54,10 @@ impl<'a> GatewayOrder<'a> {
         Ok(links)
     }
 
-    /// Describes the first pair of default routes whose metrics contradict their gateway priorities, if one route of
-    /// the pair belongs to the checked attachment. Ignores interfaces without an attachment, such as a VPN in the
-    /// container.
+    /// Finds a default route that wins over a route with a higher `--gw-priority`, and describes the two routes.
+    ///
+    /// One of the two must belong to the attachment that is being checked. Interfaces that no CNI network has created,
+    /// such as a VPN in the container, are ignored.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;

@@ -21,8 +21,8 @@ const DNS_PORT: u16 = 53;
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
 /// `held` lists the ports that other containers publish with nftables or iptables. `portmap` alone would miss some
-/// conflicts, because it sees only the backend that it uses. `default` is the network's address for mappings without
-/// `hostIP`.
+/// conflicts, because it reads the rules of only one of these two backends. `default` is the network's address for
+/// mappings without `hostIP`.
 pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
     // their gateway addresses. Those sockets must not prevent publishing port 53.

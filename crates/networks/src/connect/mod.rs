@@ -94,8 +94,8 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.attachments)?;
     if let Some(mappings) = attachment.capabilities.get("portMappings") {
         let mut held = held_ports::list(runtime, &connector.attachments)?;
-        // The container's own ports are no conflict. Nor is any port if this network lets containers share ports, as
-        // with `ingress`.
+        // Keep only the published ports that can conflict: other containers' ports. Keep none if this network lets
+        // several containers publish one port, as `ingress` does for load balancing.
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(mappings, default_host_ip(&network), &held)?;
     }
@@ -378,8 +378,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         return Err(difference.with_details("`cnm repair` restores the order"));
     }
 
-    // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain drops them by
-    // default. A rule that specifically drops them is the administrator's intention.
+    // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or
+    // catch-all rule drops the packets. If a more specific rule drops them, assume that the administrator wants that.
     let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), Ports::None);
     if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_by_default) {
         return Err(cut_off.error);

@@ -22,7 +22,7 @@ use crate::cluster::agent;
 
 /// The maximum number of ports that a message lists.
 const PORTS_IN_TEXT: usize = 20;
-/// The placeholder for an ingress port's container port, if `overlay-agent` does not report that port.
+/// Stands for the container port of a container on another host, if `overlay-agent` does not report that port.
 const UNKNOWN_PORT: u16 = 0;
 
 /// A chain of another program that drops forwarded packets by default.
@@ -47,7 +47,9 @@ pub struct DefaultDropChain {
     closable: Vec<Redirection>,
 }
 
-/// Returns the other programs' chains that drop forwarded packets by default, each with its open and closed ports.
+/// Returns the other programs' chains that drop forwarded packets by default, each with its open and closed ports. A
+/// published port is open if cnm has added an accept rule for it.
+///
 /// Omits firewalld's chains, and the chains to which cnm adds no rules.
 ///
 /// # Errors

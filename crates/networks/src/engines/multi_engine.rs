@@ -45,8 +45,10 @@ pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
     ![engine, Origin::Other].contains(&network.metadata.origin) && definition(network).is_some()
 }
 
-/// Fills in the settings that the user has left out: from this host's overlay with the same name, or else from the
-/// cluster's definition. Returns this host's overlay, if there is one.
+/// Fills in the settings that the user has left out of the network `new`. They come from the overlay with the same name
+/// on this host, or else on the cluster's other hosts.
+///
+/// Returns this host's overlay with that name, if there is one.
 ///
 /// # Errors
 /// If the name belongs to a network that `engine` cannot join.
@@ -84,7 +86,8 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
         .with_details("to join it, use the same values; otherwise choose another name"))
 }
 
-/// Returns the keys on which all engines must agree, because the keys affect the containers of each engine.
+/// Returns the configuration keys that must be equal when Docker, podman and `cnm` share an overlay, because these keys
+/// affect all of the overlay's containers.
 fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Error> {
     let mut keys = Conflist::of(network)?.network_wide_keys();
     if let Some(value) = published_ports::setting_of(network) {

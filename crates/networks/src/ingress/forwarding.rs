@@ -1,5 +1,7 @@
 //! Enables IP forwarding for an overlay on a host without containers, without weakening Docker's firewall.
 //!
+//! Such a host still forwards connections from its published ports to containers on other hosts.
+//!
 //! Docker sets the policy of the `FORWARD` chain to DROP only if `net.ipv4.ip_forward` is off when Docker starts, which
 //! may be at any time. So cnm leaves that sysctl off, and sets `net.ipv4.conf.LINK.forwarding` for each link, which is
 //! enough for the kernel. IPv6 forwarding needs the host-wide sysctl, so cnm delays it while Docker is starting.

@@ -1,9 +1,10 @@
 //! Sets up an overlay with `ingress` or `podNetwork` on a host that has no container in it. With `ingress`, every host
 //! publishes the containers' ports. With `podNetwork`, the containers are Kubernetes pods.
 //!
-//! Normally, the first container's ADD creates a network's links and rules. With these overlays, the host itself must
-//! reach the containers of other hosts. So it joins the overlay by connecting an empty sandbox for a moment. The links
-//! and rules of these overlays stay after the sandbox's DEL.
+//! Normally, the first container's ADD creates a network's links and rules. But a host needs these overlays even
+//! without a container, to reach the containers of other hosts. So the host "joins" the overlay: it calls ADD and then
+//! DEL for a temporary, empty network namespace (a sandbox). For these overlays, DEL keeps the network's links and
+//! rules.
 
 mod forwarding;
 
@@ -93,8 +94,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // Run a repair, too, to restore the accept rules in other programs' firewall tables. ADD does not check those
-        // tables if cnm's own table is complete.
+        // cnm also has accept rules in other programs' firewall tables, like ufw's. ADD does not check those rules if
+        // cnm's own nftables table is complete, so run a repair to restore them.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })

@@ -1,8 +1,8 @@
 //! Repairs host-wide problems: stale firewall rules, and uplinks that ignore router advertisements.
 //!
 //! A rule is stale if its owner, the container or network for which it was created, is gone. An uplink is a host
-//! interface with a default route. With `accept_ra=1`, it ignores router advertisements once IPv6 forwarding is
-//! enabled.
+//! interface with a default route. With `accept_ra=1`, an uplink ignores router advertisements once cnm has enabled
+//! IPv6 forwarding, so a default route that it has learned from them expires.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,9 @@
 //! an endpoint only if its link has a mark: a name or alias that identifies the attachment. This module sets that
 //! alias.
 //!
-//! An endpoint may be marked only if its runtime will call cnm for the DEL. cnm does not know which plugin directory
-//! the runtime uses, so it requires two things:
+//! `cnm upgrade` sets the alias only if the container's runtime will call cnm's plugins for the DEL, because other
+//! plugins would not remove what a repair has added. cnm does not know which plugin directory the runtime uses, so it
+//! requires two things:
 //!
 //! - cnm has replaced the network's main plugin, such as `bridge`, after the container was connected.
 //! - No known plugin directory still has another project's binary of that plugin.
@@ -61,7 +62,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
         if !predates_replacement {
             continue;
         }
-        // Ignore an error, so that the remaining endpoints still get cnm's link alias.
+        // Ignore an error, so that one failing container does not keep cnm from taking over the others.
         if matches!(mark_endpoint(&locator, attachment), Ok(Marking::Marked)) {
             count += 1;
         }

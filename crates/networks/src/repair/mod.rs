@@ -1,5 +1,8 @@
 //! `cnm repair`: restores the links, addresses, routes and firewall rules of connected containers, after other programs
 //! have changed them.
+//!
+//! For each attachment (one container interface in one network), the plugins' CHECK compares the kernel's state with
+//! the saved result of ADD. A plugin that finds a difference is called with REPAIR, a command that cnm adds to CNI.
 
 mod dhcp_lease;
 pub(crate) mod follow_podman;
@@ -78,8 +81,8 @@ pub(crate) fn repair_attachments(
     // container's REPAIR, a network looks upgraded, although its other containers still need one.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
-    // If several containers publish the same host port, the oldest one must get the port back. So the containers that
-    // wait for a port are repaired last, one at a time.
+    // If several containers publish the same host port, the oldest one must get the port back. So the newer containers
+    // (`waiting`) are repaired last, one at a time.
     let waiting = held_ports::waiting(runtime, attachments);
     let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !waiting.contains(index)).collect();
     // Begin with one container of each network, because its repair restores the links and rules that all share.
@@ -175,9 +178,9 @@ fn repair_attachment(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     let endpoint = locator.locate(listed);
-    // Take no lock if `cnm repair --watch` (`HostOnly`) finds the link missing, because it then only reports the
-    // problem. The container may belong to the reference plugins, and cnm must not create a lock file on a host that
-    // uses only those plugins.
+    // Locking creates a file, and `cnm repair --watch` (`HostOnly`) must leave no file on a host that uses only the
+    // reference plugins. A missing link may have belonged to those plugins, so take no lock for it. That is safe,
+    // because a missing link is only reported, not repaired.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed) else {
@@ -248,10 +251,10 @@ pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     if locator.netns_state(attachment) == NetnsState::Deleted {
         return format!("remove what is left of it: cnm prune {}", quote(network));
     }
-    // `cnm connect` and cnitool give sandboxes ids with this prefix. Other ids are taken to be a runtime's containers.
     if firewall_settings::FirewallSettings::read().is_err() {
         return format!("correct {}, and repeat the repair", firewall_settings::FILE);
     }
+    // `cnm connect` and cnitool give sandboxes ids with this prefix. Other ids are taken to be a runtime's containers.
     if !container_id.starts_with("cnitool-") {
         return "restart the container".into();
     }

@@ -1,4 +1,6 @@
 //! Adds the problems that `overlay-agent` reports, and the unreachable hosts, to `cnm status`.
+//!
+//! `overlay-agent` is the daemon that exchanges heartbeats and container addresses with the cluster's other hosts.
 
 use agent_protocol::Vni;
 use agent_protocol::status::{Host, Status};

@@ -1,4 +1,5 @@
-//! Checks that connected containers match their configuration, and that their published ports do not conflict.
+//! The part of `cnm status` that checks that connected containers match their configuration, and that their published
+//! ports do not conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Checks cnm's daemons and systemd units on this host, except `overlay-agent`.
+//! The part of `cnm status` that checks cnm's daemons and systemd units on this host, except `overlay-agent`.
 
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;

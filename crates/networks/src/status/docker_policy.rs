@@ -1,4 +1,7 @@
 //! Checks that the policy of iptables' `FORWARD` chain protects the containers on Docker's own bridges.
+//!
+//! Docker 27 and older need the policy DROP to block unpublished ports, but set it only if IP forwarding is off when
+//! Docker starts. cnm or another program may have enabled forwarding earlier, so `cnm status` runs this check.
 
 use std::path::Path;
 

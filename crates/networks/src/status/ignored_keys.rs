@@ -1,4 +1,7 @@
 //! Finds cnm-specific configuration keys that another project's plugin has ignored, or would ignore.
+//!
+//! For example, the reference plugin `bridge` silently ignores `"internal": true`, so its containers are not isolated.
+//! `cnm status` reports such keys.
 
 use cni::Error;
 use cni::json::Node;

@@ -45,7 +45,7 @@ use crate::{cni_status, store};
 
 /// The subjects that `cnm status` can never check. They are listed under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
-/// How the check with CNI's STATUS is listed under "examined" and "not examined".
+/// The label for the plugins' STATUS calls in the lines `examined:` and `not examined:` of `cnm status`.
 const STATUS_SUBJECT: &str = "that containers can be started";
 
 /// The state of one network on this host.
@@ -172,7 +172,8 @@ fn is_used(runtime: &Runtime, network: &NetworkConfig, attachments: &[Attachment
 /// Returns true if all plugins were asked.
 fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let name = &network.name;
-    // The runtime that has cached the result may keep its plugins outside of `CNI_PATH`.
+    // This network is known only from a container's saved result. That container's runtime may have its own plugin
+    // directory, so a plugin that is missing from cnm's `CNI_PATH` is no error.
     if network.is_from_cached_result
         && let Some(plugin) = network.plugins.iter().find(|plugin| !runtime.is_own_plugin(&plugin.name))
     {
@@ -181,8 +182,8 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
         return Ok(false);
     }
 
-    // Multus only passes STATUS on to the pod network, which is examined itself. From cnm's pod, the call would fail,
-    // because the socket of Multus's daemon is not mounted there.
+    // Skip Multus: it only passes STATUS on to the pod network, which `cnm status` checks separately. The call would
+    // also fail inside cnm's Kubernetes pod, where the socket of Multus's daemon is not mounted.
     if let Some(multus) = network.plugin(PluginKind::Multus) {
         runtime.find(multus)?;
         findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: cnm does not ask Multus"));

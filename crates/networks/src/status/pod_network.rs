@@ -22,8 +22,8 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         }
         findings.note(SUBJECT, Ok(()));
     } else if networks.iter().any(has_pod_routes) {
-        // The daemon's tunnel device and routes outlive it. Without the device, the daemon has not set up the routes
-        // since the boot.
+        // The daemon is not running. Its tunnel device and its routes to other nodes stay after it exits. So if the
+        // device is missing, the daemon has not set up the routes since the boot.
         let (severity, effect) = match pod_routes::has_tunnel() {
             Ok(false) => (Severity::Error, "has no routes to the other nodes"),
             _ => (Severity::Warning, "does not update its routes when other nodes change"),

@@ -1,5 +1,6 @@
-//! Asks the kernel how it routes the packets of containers, like `ip route get`. Checking that cnm's routes exist is
-//! not enough: another program's routes or policy rules can take precedence.
+//! For `cnm status`, asks the kernel how it routes the packets of containers, like `ip route get`.
+//!
+//! Checking that cnm's routes exist is not enough: another program's routes or policy rules can take precedence.
 
 use cni::Error;
 use libcni::cache::Attachment;
@@ -55,8 +56,8 @@ impl HostRouting<'_> {
         // `routed` is a container address whose gateway is this host. `routed.device` is the host's link with the
         // gateway address, usually the bridge.
         for routed in routed_addresses(self.host, attachment) {
-            // Skip the host's own packets if the device has a master, which means a VRF: these packets do not use the
-            // VRF's routing table.
+            // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a
+            // master). The host's own packets do not use a VRF's routing table.
             if routed.device.master == 0 {
                 // Look up the route twice: without a source address, and from the gateway's address. The gateway is in
                 // the containers' subnet, so a policy rule `from SUBNET` can divert its packets. `from` holds the

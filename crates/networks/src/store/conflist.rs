@@ -1,4 +1,4 @@
-//! Writes the file of a new network.
+//! Writes the `.conflist` file of a new network, and checks that Kubernetes would not take it for the pod network.
 
 use std::path::Path;
 

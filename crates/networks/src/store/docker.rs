@@ -30,8 +30,10 @@ pub const IPV4_ONLY: &str = "ipv4Only";
 /// The capability key under which an attachment records the ports that Docker itself publishes. These ports are saved
 /// only for `cnm graph`, and are not passed to any plugin.
 pub const DOCKERS_PORTS: &str = "dockerPortMappings";
-/// The prefix of a placeholder's container id. A placeholder is a dummy owner that reserves an IP address until
-/// Docker's real container takes the address over.
+/// The prefix of a placeholder: a made-up container id under which an IP address is reserved.
+///
+/// Docker requests an address before the container has a network namespace. The real container takes the address over
+/// when it is connected.
 pub const PLACEHOLDER: &str = "docker-";
 /// The interface name under which a [placeholder](PLACEHOLDER) reserves an IP address for a Docker container.
 pub const PLACEHOLDER_IFNAME: &str = "address";

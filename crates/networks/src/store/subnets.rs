@@ -22,7 +22,7 @@ const MIN_ROUTE_PREFIX: u8 = 4;
 pub struct UsedSubnet {
     /// The subnet's network address and prefix length.
     pub subnet: IpNet,
-    /// A description of the subnet and its owner for error messages, like `subnet 10.7.0.0/24 of network web`.
+    /// What uses the subnet, for error messages, like `subnet 10.7.0.0/24 of network web`.
     pub user: String,
 }
 
@@ -32,7 +32,7 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
 }
 
 /// Returns the subnets used by `networks`, by nerdctl's networks in subdirectories of `directory`, by podman's netavark
-/// networks, and by Docker's overlays whose names are not known yet.
+/// networks, and by the Docker overlays that cnm so far knows only by id.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&read_subdirectories(directory)) {

@@ -1,4 +1,7 @@
-//! Finds the containers of this host, whichever runtime has started them and whoever has connected them.
+//! Lists this host's containers with their addresses, so that `cnm trace` can resolve and print their names.
+//!
+//! A container need not use CNI. The list combines the saved CNI results, the conmon processes of podman and CRI-O, and
+//! the containers that the caller has fetched from Docker.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -45,7 +48,8 @@ pub(super) struct Containers {
 }
 
 impl Containers {
-    /// Lists the containers with saved results, the containers that conmon runs, and the containers `of_engines`.
+    /// Lists the containers that have saved CNI results, that podman's or CRI-O's conmon runs, or that the caller has
+    /// fetched from Docker (`of_engines`).
     pub(super) fn list(runtime: &Runtime, mut of_engines: Vec<EngineContainer>) -> Result<Self, Error> {
         let mut attachments = runtime.attachments()?;
         attachments.retain(|attachment| !attachment.is_loopback());

@@ -1,4 +1,7 @@
-//! The command that continues a trace on another host of the cluster.
+//! Builds the `cnm trace` command that the user should run next, on another host of the cluster.
+//!
+//! A trace sees its test packet (the probe) only on this host. If the probe leaves for another host and fails there,
+//! only a trace on that host can show why.
 
 use model::{Family, ingress_addresses};
 use packet_trace::{CauseKind, Departure, Namespace, Protocol, Report, Request};
@@ -15,7 +18,8 @@ pub struct Continuation {
     pub command: String,
 }
 
-/// Returns the continuation for a probe that has left for another host of the cluster, and was lost or refused there.
+/// Returns the host and the command with which to continue a trace, if its test packet has left for another host of the
+/// cluster, and was lost or refused there.
 pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> Option<Continuation> {
     let cause = report.cause.as_ref()?;
     if cause.is_for_reply || !matches!(cause.kind, CauseKind::Unknown | CauseKind::Refused) {
@@ -24,9 +28,9 @@ pub(super) fn find(host: &Namespace, request: &Request<'_>, report: &Report) -> 
     let departure = report.departure?;
     let Departure { mut source, mut destination, .. } = departure;
 
-    // An ingress address is this host's private alias for a container on another host, so the other host cannot trace
-    // to it. Use the container's real address, which is the next hop of the alias's route. As the source, use this
-    // host's address in the overlay.
+    // If a published port's container is on another host, DNAT sends the packet to a stand-in address (in 240.0.0.0/4
+    // for IPv4) that only this host knows. The other host needs the container's real address, which is the next hop of
+    // the route to the stand-in. As the source, use this host's address in the overlay.
     if ingress_addresses(Family::of(destination.ip())).contains(&destination.ip()) {
         destination.set_ip(host.route_to(destination.ip()).ok()??.gateway?);
         source = host.source_towards(destination.ip())?;

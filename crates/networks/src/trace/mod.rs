@@ -1,4 +1,5 @@
-//! `cnm trace`: finds the two ends that the user names, and traces a connection between them.
+//! `cnm trace FROM TO`: resolves the client and the server (the two ends), as in `cnm trace web db:5432`. The crate
+//! `packet_trace` then follows a test packet, the probe, through this host.
 
 mod containers;
 mod continuation;
@@ -18,7 +19,7 @@ pub use self::containers::{EngineContainer, processes_named};
 pub use self::continuation::Continuation;
 pub use self::target::Target;
 
-/// The word that stands for this host as an end of a trace.
+/// The argument of `cnm trace` that names this host as the client or the server.
 const HOST: &str = "host";
 
 /// The command line of `cnm trace`.
@@ -28,7 +29,7 @@ pub struct TraceOptions {
     pub from: String,
     /// The server.
     pub to: Target,
-    /// The family to use if both ends have both. The default is IPv4.
+    /// The address family to use if the client and the server both have IPv4 and IPv6. The default is IPv4.
     pub family: Option<Family>,
     /// The host's interface at which a packet from another machine arrives.
     pub interface: Option<String>,
@@ -38,11 +39,12 @@ pub struct TraceOptions {
     pub lists_rules: bool,
 }
 
-/// Traces a connection. `of_engines` are the containers that only their engine knows. Also returns how to continue the
-/// trace, if the probe has left for another host of the cluster without success.
+/// Traces a connection. `of_engines` lists Docker's running containers, which may have no saved CNI result.
+///
+/// Also returns how to continue the trace, if the probe has left for another host of the cluster without success.
 ///
 /// # Errors
-/// If an end does not exist, or the kernel cannot trace. A connection that fails is no error.
+/// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
 pub fn trace(
     runtime: &Runtime,
     options: &TraceOptions,

@@ -1,4 +1,7 @@
-//! The addresses of a container for which this host is the gateway.
+//! Finds the container addresses whose gateway is this host, and the host's links that lead to them.
+//!
+//! `cnm status` checks routes and sends outgoing test packets only for these addresses. Other traffic, like a macvlan
+//! container's, is not routed by the host.
 
 use std::net::IpAddr;
 

@@ -48,8 +48,11 @@ pub struct FirewallUpgrade {
 /// Whether the upgrade has set the host's `acceptPublishedPorts` to keep published ports open in ufw, or why not.
 #[derive(Debug, Default)]
 enum Decision {
-    /// Nothing was changed: the host has no ufw, the administrator has already set `acceptPublishedPorts`, or this is
-    /// not the first upgrade from a version before 0.4.0.
+    /// Nothing was changed, for one of these reasons:
+    ///
+    /// - The host has no ufw.
+    /// - The administrator has already set `acceptPublishedPorts`.
+    /// - This is not the first upgrade from a version before 0.4.0.
     #[default]
     NotNeeded,
     /// ufw is installed, but does not drop forwarded packets now.
@@ -155,10 +158,10 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
-            // Keep ufw's allow-list effective for networks that set `"acceptPublishedPorts": true` themselves. 0.3.0
-            // has added RETURN rules that exempt the allow-list's ports from cnm's accept rules. In the upgrade's full
-            // repair, main plugins like `bridge` would delete these RETURN rules, and the plugin `firewall` would then
-            // open all ports. Repairing these networks first records their setting, which prevents that deletion.
+            // A network with its own `"acceptPublishedPorts": true` must not lose ufw's limit to certain clients. cnm
+            // 0.3.0 has preserved that limit with RETURN rules, which skip cnm's accept rules for the limited ports.
+            // The upgrade later repairs all plugins: `bridge` would then delete the RETURN rules, and `firewall` would
+            // open all ports. So repair these networks first. That records their setting, which prevents the deletion.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }

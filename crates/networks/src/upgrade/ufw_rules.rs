@@ -1,7 +1,8 @@
 //! Finds the allow-lists among ufw's forwarding rules, for the upgrade from cnm 0.3.0.
 //!
-//! An allow-list is a `ufw route allow` rule that admits only certain clients to containers. cnm 0.3.0 detected such
-//! rules, and did not open published ports to other clients.
+//! An allow-list is a `ufw route allow` rule that admits only certain clients to containers, like
+//! `ufw route allow from 192.0.2.7 to any port 80`. cnm 0.3.0 detected such rules, and did not open published ports to
+//! other clients. `cnm upgrade` looks for the same rules, so that it does not open these ports either.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;

@@ -38,8 +38,7 @@ pub(super) enum Event {
 /// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) enum Extent {
-    /// No general check. The round still checks the containers whose links or sandboxes have changed, or whose repair
-    /// has failed.
+    /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
     #[default]
     None,
     /// One container of each network. If that container is damaged, all containers of its network.
@@ -80,8 +79,10 @@ impl Suspicion {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Records what an event may have broken. Returns the event's kind, or `None` if the event is ignored. The kind is
-    /// a key by which `Schedule` delays the rounds for events that recur without causing damage.
+    /// Records what an event may have broken. Returns the event's kind, or `None` if the event is ignored.
+    ///
+    /// The kind is a label like `nft changed the firewall`. If events with the same label keep turning out to be
+    /// harmless, the watcher reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (extent, cause) = match event {
             // Ignore a container's deleted veth: either the container has stopped, or only a new ADD can reconnect it.
@@ -143,11 +144,12 @@ impl Suspicion {
         Some(cause)
     }
 
-    /// Records a deleted or degraded link, unless a DEL is removing it. Returns the event's kind for the schedule.
+    /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label by which the watcher recognises
+    /// repetitions of the event.
     fn add_link(&mut self, link: Link) -> String {
-        // The schedule backs off when harmless events of the same kind recur. For cnm's links, the kind is the link's
-        // name. For other links, it is the link's type: programs like Docker keep creating links with new names, so a
-        // name would never recur.
+        // The watcher reacts more slowly when harmless events with the same `kind` recur. For cnm's links, the kind is
+        // the link's name. For other links, it is the link's type: programs like Docker keep creating links with new
+        // names, so a name would never recur.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
@@ -165,9 +167,11 @@ fn is_cnm_program(name: &str) -> bool {
     name.starts_with("cnm") || OWN_PROGRAMS.contains(&name)
 }
 
-/// Whether an attachment depends on a host link. That is the case for the host interfaces in the attachment's result,
-/// and for the shared links that its network has created or names in its configuration. A link whose alias has an
-/// `OwnerTag` belongs to a single container, so it is not shared.
+/// Whether a container's attachment depends on a host link. It depends on these links:
+///
+/// - The host interfaces in the result of its ADD.
+/// - The shared links, like a bridge, that its network has created or names in its configuration. A link whose alias
+///   identifies a single container (an `OwnerTag`) is not shared.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
     attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
@@ -202,7 +206,7 @@ impl Monitors {
             [Some((*host).as_fd()), firewall.as_ref().map(AsFd::as_fd), sandboxes.as_ref().map(AsFd::as_fd)];
         let mut sockets =
             Vec::from_iter(descriptors.into_iter().flatten().map(|socket| PollFd::new(socket, PollFlags::POLLIN)));
-        // Round the timeout up to whole milliseconds, so that poll(2) does not return before the next round is due.
+        // Round the timeout up to whole milliseconds, so that poll(2) does not return before the next check is due.
         let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
         match poll(&mut sockets, timeout) {
             Ok(_) | Err(Errno::EINTR) => {}

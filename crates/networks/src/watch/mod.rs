@@ -68,13 +68,13 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     }
 }
 
-/// The state that the watcher keeps from one round to the next.
+/// The state that `cnm repair --watch` keeps from one round (a pass of checks and repairs) to the next.
 struct Watcher<'a> {
     runtime: &'a Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     network: Option<&'a str>,
     schedule: Schedule,
-    /// What the events since the last round may have broken.
+    /// What the events since the last check may have broken.
     suspicion: Suspicion,
     failures: Failures,
     known_attachments: KnownAttachments,
@@ -101,12 +101,12 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns when the next round is due.
+    /// Returns when the next pass of checks and repairs is due.
     fn next_round(&self) -> Instant {
         self.schedule.next_round(self.failures.next_retry())
     }
 
-    /// Records what the events may have broken, and schedules a round for them.
+    /// Records what the events may have broken, and schedules a check.
     fn record_events(&mut self, events: impl Iterator<Item = Event>) {
         self.checks_new_results = self.last_damage.is_some_and(|time| time.elapsed() < LONGEST_ADD);
         for event in events {
@@ -137,8 +137,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Log "is watching" only after the initial check of all containers. That check finds damage without an event
-        // that shows the cause. Repairs after this log line are logged with their causes.
+        // Log "is watching" only after the initial check of all containers. The line then separates the repairs of
+        // earlier damage, whose cause is unknown, from the repairs that are logged with the event that caused them.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
@@ -160,8 +160,9 @@ impl<'a> Watcher<'a> {
 
     /// Checks and repairs the suspected containers, and reports the outcome to the schedule.
     fn check_and_repair(&mut self, mut suspicion: Suspicion, start: Instant) {
-        // The event for a newly saved result comes from polling, and may be late. So while new containers must be
-        // checked, assume in every round that there are new results.
+        // Shortly after damage, newly connected containers are checked too, because their ADD may have been running at
+        // the time. Polling may report their saved results late, so look for new results without waiting for that
+        // event.
         suspicion.has_new_results = self.checks_new_results;
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };
@@ -170,8 +171,8 @@ impl<'a> Watcher<'a> {
             Err(error) => {
                 self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
                 log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                // The whole round has failed. Drop the retries of single containers, and schedule one check of all
-                // containers instead.
+                // The error concerns all containers. Drop the retries of single containers, and schedule one check of
+                // all containers instead.
                 self.failures = Failures::default();
                 self.schedule.next_full_check = start + SAMPLE_INTERVAL;
             }

@@ -1,5 +1,8 @@
 //! One round (a single pass) of the watcher, `cnm repair --watch`: selects the containers whose networking may be
 //! broken, repairs them, and logs the repairs.
+//!
+//! Checking every container is slow. So after an event that may be harmless, a round checks one container of each
+//! network (a sample), and the network's other containers only if the sample is not intact.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::SystemTime;
@@ -24,8 +27,8 @@ use crate::repair::{Outcome, follow_podman, host, repair_attachments};
 /// The maximum number of network names in one log line.
 const NAMES_IN_LOG: usize = 5;
 
-/// The attachments that existed in the last round, each with the time at which its result was saved. The next round
-/// uses them to recognise new and reconnected containers.
+/// The attachments that `cnm repair --watch` saw in its previous check, each with the time at which its result was
+/// saved. The next check uses them to recognise new and reconnected containers.
 pub(super) type KnownAttachments = HashSet<(Owner, Option<SystemTime>)>;
 
 /// The inputs of one round of checks and repairs.
@@ -108,7 +111,8 @@ impl Round<'_> {
         let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
-            // `Marked` and `Moved` links have cnm's name or alias. For a `Missing` link, the creator is unknown.
+            // Skip other projects' containers. `Marked` and `Moved` links have cnm's name or alias, and a `Missing`
+            // link may have been cnm's.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -210,7 +214,7 @@ impl Round<'_> {
         if errors.is_empty() {
             self.failures.remove(&Subject::PodmanNetworks);
         } else {
-            let message = format!("cannot follow podman's networks, trying again: {}", one_line(&errors));
+            let message = format!("cannot apply podman's network changes, trying again: {}", one_line(&errors));
             self.failures.add(Subject::PodmanNetworks, message, None);
         }
         new_overlays

@@ -12,8 +12,8 @@ use super::events::Extent;
 const QUIET_TIME: Duration = Duration::from_millis(100);
 /// The longest time that a repair waits for notifications to stop.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The minimum time from the start of a round that repaired something to the next round. It limits the CPU time that
-/// the watcher uses if another program keeps deleting the rules.
+/// The minimum time from the start of a successful repair to the watcher's next check. It limits the CPU time that the
+/// watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 /// The initial delay before the watcher reacts again to a kind of event after which it found nothing to repair. The
 /// delay doubles each time that this happens.
@@ -41,9 +41,9 @@ pub(super) enum RoundOutcome {
     Repaired,
 }
 
-/// Delays the next round for a kind of event whose last round repaired nothing.
+/// Delays the watcher's reaction to a kind of event, like `nft changed the firewall`, that was harmless last time.
 struct BackOff {
-    /// When the last round for this kind of event ended.
+    /// When the watcher last finished the checks that this kind of event had triggered.
     since: Instant,
     pause: Duration,
 }
@@ -74,7 +74,7 @@ impl Schedule {
         }
     }
 
-    /// Records an event, so that a round becomes due. Events of the same `kind` share one back-off.
+    /// Records an event, so that a check of the containers becomes due. Events of the same `kind` share one back-off.
     pub(super) fn note_event(&mut self, kind: String, now: Instant) {
         self.events.entry(kind).or_insert(now);
         self.last_event = now;
@@ -111,8 +111,10 @@ impl Schedule {
         }
     }
 
-    /// Clears the events that a round has handled. Their back-offs grow if the round checked but repaired nothing, and
-    /// are reset otherwise.
+    /// Clears the events that a pass of checks has handled.
+    ///
+    /// If the checks led to no repair, the watcher waits longer after the next event of the same kind. After a repair
+    /// or a skipped pass, that delay is reset.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);

@@ -1,4 +1,5 @@
-//! A network as podman 5 describes it, and the CNI configuration for it.
+//! Converts the JSON of a podman 5 network to a CNI configuration. podman 5 uses netavark instead of CNI, so cnm's
+//! netavark drivers need this conversion to call the CNI plugins.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

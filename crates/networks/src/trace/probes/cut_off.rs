@@ -1,4 +1,11 @@
-//! The message and the advice for a network whose probes do not get out.
+//! Explains why the host has dropped a test packet (a probe) between a container and the outside, and what to do.
+//!
+//! A common cause is another firewall's forward chain that drops "by default": by its policy or by a catch-all rule.
+//! cnm normally adds accept rules to such a chain, except in these cases:
+//!
+//! - The chain's table is listed under `forbiddenTables` in the host's firewall settings.
+//! - The table also blocks the host's own packets, so it may be a VPN's kill switch.
+//! - The network does not ask for accept rules, as it would with the plugin `firewall`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -22,7 +29,7 @@ pub(crate) struct CutOff {
     pub(crate) is_by_default: bool,
 }
 
-/// Explains the loss of a probe from the container `from` in `subnet` to the imaginary server `to`.
+/// Explains why a test packet from the container address `from` in `subnet` to the outside address `to` was dropped.
 pub(super) fn explain(
     network: &NetworkConfig,
     subnet: IpNet,
@@ -68,7 +75,7 @@ pub(super) fn explain(
             advice = bypass_advice(network, rule, subnet);
             if !is_forbidden && has_accept_rules(network, family) {
                 advice = format!(
-                    "if it is no kill switch, put {{\"allowedTables\": [\"{table}\"]}} into {FILE}; or {advice}"
+                    "unless it is a VPN kill switch, put {{\"allowedTables\": [\"{table}\"]}} into {FILE}; or {advice}"
                 );
             }
         }
@@ -134,7 +141,8 @@ fn firewall_plugin_advice(network: &NetworkConfig) -> String {
     format!("add {{\"type\": \"firewall\"}} to \"plugins\" in {file}, and connect the containers again")
 }
 
-/// Returns the nft command that accepts a network's packets in a chain that cnm leaves alone.
+/// Returns the nft command that accepts a network's packets in another firewall's chain to which cnm does not add rules
+/// itself.
 fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &DroppingRule, subnet: IpNet) -> String {
     let device = forwarding_device(network).unwrap_or_default();
     let (from, to) = if network.main_plugin().kind() == PluginKind::Ptp {
@@ -144,7 +152,8 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
     };
 
-    // With a gateway mode, it is safe to accept all packets to the network here: cnm's own table enforces the mode.
+    // If the network sets `gatewayModeIPv4` or `gatewayModeIPv6` for each subnet, cnm's own table filters its incoming
+    // packets, so this chain may accept them all. Otherwise, accept only replies and published ports.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
     let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
         vec![from, to]

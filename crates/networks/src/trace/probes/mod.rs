@@ -1,5 +1,8 @@
 //! The test packets (probes) of `cnm status`, `cnm check` and `cnm upgrade`: one connection from each network to the
 //! outside, and one from outside to each published port.
+//!
+//! The probes show whether the host's routes and firewalls let such connections pass. Each probe is injected at one of
+//! the host's links, and dropped after the last firewall rule, so no container or other machine receives it.
 
 mod cut_off;
 mod outbound;
@@ -65,7 +68,7 @@ pub struct ProbedConnection {
 /// Probes the `networks` and their published ports. If the host cannot be traced, the result says why.
 pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: Ports) -> Probes {
     let mut results = Probes::default();
-    // The namespace of rootless podman has no uplink: a proxy carries its connections.
+    // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
     if is_rootless_podman() {
         return results;
     }
@@ -84,7 +87,7 @@ pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports:
 
 struct Prober<'a> {
     host: &'a Namespace,
-    /// Created for the first probe, so that a host without containers is not touched.
+    /// Sends and traces the test packets. It is created on first use, so that a host without containers is not changed.
     sender: Option<HostProbes<'a>>,
     attachments: &'a [Attachment],
     results: &'a mut Probes,

@@ -1,4 +1,7 @@
-//! Probes whether the containers of a network can connect to the outside.
+//! Sends test packets (probes) to find out whether the host forwards a network's connections to the outside.
+//!
+//! A probe has a container's address as its source, and a made-up outside address (a "stranger") as its destination. It
+//! never leaves the host. A network whose probes are all dropped is "cut off".
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,10 +17,10 @@ use super::{ProbedConnection, Prober, cut_off, inconclusive};
 use crate::properties::forwarding_device;
 use crate::trace::routed::{RoutedAddress, routed_addresses};
 
-/// The server's port. A firewall that limits outgoing connections most likely allows HTTPS.
+/// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
 const PORT: u16 = 443;
-/// The most containers that are probed before their network counts as cut off. One is not enough, because a firewall
-/// rule may block just that container.
+/// How many containers are tested at most before their network is reported as unable to reach the outside. One is not
+/// enough, because a firewall rule may block just that container.
 const CONTAINERS_PER_NETWORK: usize = 3;
 
 /// A container, and one of its addresses.

@@ -1,4 +1,6 @@
-//! Probes whether another machine can reach the published ports.
+//! Tests for `cnm status` whether another machine could reach the published ports.
+//!
+//! Each test packet (a probe) is injected on this host, with a made-up outside address (a "stranger") as its source.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -34,7 +36,8 @@ impl Prober<'_> {
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
         ports.retain(|port| selection == Ports::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
-        // Only the first ports are probed. So begin with one port of each network, then one port of each container.
+        // Only the first `MAX_PORTS` ports are probed. So begin with one port of each network, then one port of each
+        // container.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -97,8 +100,8 @@ impl Prober<'_> {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
             Observation::Lost(cause) => return Some(cause),
         };
-        // Accept any container as the receiver: an ingress port is load-balanced, so the probe may go to a container
-        // other than `port.target`, even on another host.
+        // Accept any container as the receiver. An overlay with `ingress` load-balances a published port, so the test
+        // packet may go to a container other than `port.target`, even on another host.
         if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|own| own == address)) {
             return examine_output(self.host, server, output);
         }
