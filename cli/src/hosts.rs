@@ -1,4 +1,5 @@
-//! Prints the other hosts of the cluster.
+//! Formats the state of the cluster's other hosts, for commands like `cnm status` and `cnm cluster ls`. A host's agent
+//! is its daemon `overlay-agent`.
 
 use agent_protocol::status::{Host, TestedPort};
 

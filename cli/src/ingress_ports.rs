@@ -1,4 +1,6 @@
-//! The ports that all hosts of an overlay publish, from the status of `overlay-agent`.
+//! Lists the ingress ports for `cnm overlay` and `cnm graph`, from the status of the daemon `overlay-agent`.
+//!
+//! An ingress port is published on every host of an overlay, and load-balanced over the containers that serve it.
 
 use std::collections::BTreeMap;
 

@@ -109,8 +109,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
-    // Docker's driver learns a network's name only with the first container. Query Docker for the names on the command
-    // line, so that the command also finds Docker networks that were never used.
+    // Docker passes only a network's id to cnm's driver, which may not look up the name until the first container
+    // starts. Ask Docker for the networks on the command line, so that the command also finds unused Docker networks.
     if is_root() {
         names.into_iter().flatten().for_each(|name| docker_driver::learn_name(runtime, name));
     }

@@ -1,4 +1,7 @@
-//! `cnm cluster`: the hosts that share overlay networks.
+//! `cnm cluster`: creates, joins, lists and leaves a cluster, the group of hosts that share overlay networks.
+//!
+//! Each host runs the daemon `overlay-agent` (the agent). A new host joins with a token, which contains the cluster's
+//! secret key and the addresses to contact.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read};

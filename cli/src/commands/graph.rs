@@ -136,8 +136,9 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // The network is known only from a container's saved result. That is no problem for a network of an unknown program
-    // (`Origin::Other`), whose file may be in a directory that cnm does not read.
+    // The network is known only from a container's saved result. If cnm or one of its drivers created the network, its
+    // file was therefore deleted. Another program (`Origin::Other`) may just keep the file in a directory that cnm does
+    // not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(host, name)?;
     }

@@ -203,7 +203,7 @@ fn next_step(plugin_dir: &Path) -> String {
     let mut text = String::new();
     if !is_default_plugin_dir(plugin_dir) {
         text += &format!(
-            "set CNI_PATH={} for cnm, and name this directory in your container runtime\n",
+            "set CNI_PATH={} for cnm, and make it the CNI plugin directory of your container runtime\n",
             plugin_dir.display()
         );
     }

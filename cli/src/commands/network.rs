@@ -229,9 +229,10 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     Ok(Output { text, json: details.into(), errors })
 }
 
-/// Returns a network's endpoints, or `None` if this process cannot see them. That is the case if the user may not read
-/// the saved results (`attachments` is `None`), or if only one of this process and the network belongs to rootless
-/// podman (`is_here` is false).
+/// Returns a network's endpoints, or `None` if this process cannot see them. That happens in these cases:
+///
+/// - The user may not read the saved results (`attachments` is `None`).
+/// - The network belongs to rootless podman, but this process runs outside of podman's namespaces, or vice versa.
 fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
     let attachments = attachments.as_ref()?.iter();
     if !is_here(network) {

@@ -1,4 +1,5 @@
-//! `cnm prune`: removes everything that belongs to deleted sandboxes, and networks that no container uses.
+//! `cnm prune`: removes the links, firewall rules and address reservations of deleted containers. Also removes the
+//! networks that no container uses.
 
 use cni::Error;
 use libcni::cache::Attachment;

@@ -152,8 +152,9 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
     // Stop `cnm repair --watch` first, because it would restore what the next steps remove.
     if has_systemd() {
         if installation.exists() {
-            // The units are about to be disabled. Record them as pending, so that `cnm install` enables them again if
-            // uninstalling fails halfway. Ignore a write error, so that a full disk does not prevent uninstalling.
+            // The units are about to be disabled. `cnm install` enables only units that are new or recorded as pending.
+            // So record them, in case uninstalling fails halfway and the user installs again. Ignore a write error, so
+            // that a full disk does not prevent uninstalling.
             installation.pending_units().extend(DEFAULT_UNITS.map(String::from));
             let _ = installation.save();
         }

@@ -27,7 +27,7 @@ use crate::output::{Output, Style};
 
 /// How long a daemon may need to execute its new binary, or a supervisor to start it again.
 const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
-/// How long a resolver may need to take over from the previous one.
+/// How long a new process of the DNS daemon `cnm-resolver` may need to take over the old process's sockets.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,7 +54,8 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
 
     let mut text: String = replaced.iter().map(|name| format!("replaced {name}\n")).collect();
     let mut json = json!({"replaced": replaced});
-    // Give cnm's link alias to the endpoints that the reference plugins created. A repair skips endpoints without it.
+    // Take over the containers that the reference plugins have connected: give their links the alias by which cnm
+    // recognises its own links. The repair below would skip these containers otherwise.
     match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),

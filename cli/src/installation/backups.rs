@@ -1,5 +1,5 @@
-//! Backs up and restores the other projects' plugins that `cnm install` replaces. A backup is kept until it is
-//! restored.
+//! Backs up and restores the other projects' plugins that `cnm install` replaces. A backup stays in the plugin
+//! directory's subdirectory `replaced-by-cnm` until `cnm uninstall` restores it.
 
 use std::collections::HashMap;
 use std::fs::{self, Metadata};
@@ -55,8 +55,8 @@ fn is_backed_up(plugin: &Path) -> bool {
     plugin.symlink_metadata().is_ok_and(|metadata| is_link_of(&metadata, &backup_path(plugin)))
 }
 
-/// Stages the backup of a plugin. An earlier backup with different content is kept under a numbered name, like
-/// `bridge.1`.
+/// Adds the backup of a plugin to the files that `transaction` will install. An earlier backup with different content
+/// is kept under a numbered name, like `bridge.1`.
 pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Result<(), Error> {
     if is_backed_up(plugin) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Replaces several files, or none of them.
+//! Writes the files of `cnm install` as one transaction: if one file fails, all replaced files are restored.
 //!
 //! All new files are first written to a staging directory next to their destinations, and then renamed. A runtime that
 //! starts a plugin meanwhile gets the old or the new binary, and never the error "text file busy".

@@ -1,5 +1,8 @@
-//! The fields that Docker's templates can use although `{{json .}}` does not print them: empty fields, which Go omits,
-//! and Go's field names, like `ID` for `Id`.
+//! Lets `cnm inspect --format` accept the same field names as Docker.
+//!
+//! Docker applies a template to a Go struct, and cnm applies it to JSON. The struct has fields that its JSON lacks:
+//! empty fields, and Go's field names, like `ID` for `Id`. This module adds these fields for the template, and removes
+//! them again for `{{json .}}`.
 
 use serde_json::{Map, Value, json};
 

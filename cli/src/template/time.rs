@@ -1,4 +1,5 @@
-//! Times in templates, as Go prints them. All are whole seconds in UTC.
+//! Formats times for `--format` templates as Go does, so that the output matches Docker's. All times are whole seconds
+//! in UTC.
 
 use std::time::UNIX_EPOCH;
 
