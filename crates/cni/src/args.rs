@@ -19,8 +19,11 @@ impl CniArgs {
     /// skipped; libcni reports them as errors.
     ///
     /// # Errors
-    /// Code 4 (the reference plugins use 999 with the same text) if a pair does not have exactly one `=`, if the value
-    /// of `IgnoreUnknown` is not a boolean, or if there are unknown keys. The message lists all unknown keys.
+    /// Code 4 (the reference plugins use 999 with the same text) in these cases:
+    ///
+    /// - A pair does not have exactly one `=`.
+    /// - The value of `IgnoreUnknown` is not a boolean.
+    /// - There are unknown keys, and `IgnoreUnknown` is not true. The message lists all unknown keys.
     pub fn parse(text: &str, known: &[&str]) -> Result<Self, Error> {
         let mut args = Self::default();
         let mut ignore_unknown = false;

@@ -5,6 +5,8 @@
 //!
 //! [`Json`] is a document. [`Node`] is a value in it together with its path.
 //!
+//! This module differs from Go in these cases:
+//!
 //! | rare case | here | Go |
 //! |---|---|---|
 //! | nested lists and objects | at most 128 levels | 10,000 |

@@ -7,7 +7,7 @@ use crate::{AddResult, Code, Error, Version};
 
 /// The value of `CNI_COMMAND` with which `cnm repair` calls [`Plugin::repair`].
 ///
-/// The CNI specification does not have this command, so other plugins return an error. The variables and the
+/// The CNI specification does not have this command, so other projects' plugins return an error. The variables and the
 /// configuration are the same as for CHECK.
 pub const REPAIR: &str = "REPAIR";
 
@@ -98,7 +98,7 @@ pub struct Request {
 
 /// The keys that the configuration of every plugin may have.
 ///
-/// `Documentation` is a comment in the configuration files of Debian's packages.
+/// The configuration files of Debian's packages use the key `Documentation` for a comment.
 pub const COMMON_KEYS: &[&str] = &[
     "cniVersion",
     "name",

@@ -13,7 +13,8 @@ use crate::{Code, Command, Error, Plugin, REPAIR, Request, Version};
 
 /// The release of the reference plugins that cnm's plugins replace.
 ///
-/// nerdctl reads it from the output of `firewall`, and isolates networks only if it is at least 1.1.0.
+/// The plugins print this number as their version. nerdctl reads the version of the plugin `firewall`, and isolates
+/// networks only if that version is at least 1.1.0.
 pub const REFERENCE_VERSION: &str = "1.9.1";
 
 /// The version of cnm's plugins.
@@ -25,12 +26,15 @@ pub const MAX_INPUT: usize = 8 << 20;
 
 /// Configuration key that asks a plugin to report all problems. `cnm` sends it; runtimes do not.
 ///
-/// STATUS then also reports problems that let ADD succeed but limit the connectivity of containers. CHECK of a Nomad
-/// container then reports every difference, not only the essential ones.
+/// - STATUS then also reports problems that let ADD succeed but limit the connectivity of containers.
+/// - CHECK then reports every difference for a Nomad container, too. Without the key, it checks only the essentials,
+///   because Nomad kills a container whose CHECK fails.
 pub const ALL_PROBLEMS: &str = "cnm.dev/all-problems";
 
-/// Configuration key that limits CHECK and REPAIR to the host's network namespace. `cnm repair --watch` sends it,
-/// because a container may change its own interfaces and routes. Runtimes do not send it.
+/// Configuration key that limits CHECK and REPAIR to the host's network namespace. `cnm repair --watch` sends it;
+/// runtimes do not.
+///
+/// A container may change its own interfaces and routes on purpose, and an automatic repair must not undo that.
 pub const HOST_ONLY: &str = "cnm.dev/host-only";
 
 /// Configuration key that makes CHECK, STATUS and GC skip a third-party IPAM plugin. `cnm` sends it; runtimes do not.
@@ -41,9 +45,10 @@ pub const OWN_IPAM_ONLY: &str = "cnm.dev/own-ipam-only";
 /// reference plugin.
 pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 
-/// Configuration key that keeps a static IP from moving `host-local`'s search position. Without the key, the search for
-/// the next free address continues after the requested address. cnm's podman and Docker drivers send it; runtimes do
-/// not.
+/// Configuration key that keeps a request for a static IP from affecting which address `host-local` assigns next.
+///
+/// Without the key, after a request for 10.1.0.50, the search for a free address continues at 10.1.0.51. cnm's podman
+/// and Docker drivers send the key; runtimes do not.
 pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
 /// What the plugin's process prints, and its exit status.

@@ -1,6 +1,7 @@
 //! Quotes text for error messages as Go's `%q` does.
 //!
-//! Container runtimes search error messages for the texts of the reference plugins.
+//! Container runtimes search error messages for the texts of the reference plugins, which are written in Go. So cnm's
+//! messages must quote values in the same way.
 
 use std::fmt::Write as _;
 

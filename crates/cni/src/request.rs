@@ -14,7 +14,7 @@ impl Request {
         Node::root(&self.conf)
     }
 
-    /// Copies this request with another command, for example to remove a failed ADD by DEL.
+    /// Copies this request with another command, for example to roll back a failed ADD with DEL.
     #[must_use]
     pub fn with_command(&self, command: Command) -> Self {
         Self { command, ..self.clone() }
@@ -133,7 +133,7 @@ impl Request {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()
     }
 
-    /// Returns whether CHECK and REPAIR ignore the inside of the sandbox ([`HOST_ONLY`]).
+    /// Returns whether CHECK and REPAIR skip the container's network namespace ([`HOST_ONLY`]).
     #[must_use]
     pub fn is_host_only(&self) -> bool {
         self.conf().flag(HOST_ONLY).unwrap_or_default()

@@ -37,9 +37,9 @@ pub struct Interface {
     pub mtu: u32,
     /// The value of `CNI_NETNS`. Empty for interfaces on the host.
     pub sandbox: String,
-    /// Path of a vhost-user socket, from other plugins. Since CNI 1.1.0.
+    /// Path of a vhost-user socket, which only other projects' plugins set. Since CNI 1.1.0.
     pub socket_path: String,
-    /// PCI address of the device, from other plugins. Since CNI 1.1.0.
+    /// PCI address of the device, which only other projects' plugins set. Since CNI 1.1.0.
     pub pci_id: String,
 }
 

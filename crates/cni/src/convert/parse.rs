@@ -1,7 +1,7 @@
-//! Parses results of any CNI version.
+//! Parses the result of ADD in the format of any CNI version, for example `prevResult` or an IPAM plugin's output.
 //!
 //! Results of other plugins are accepted if Go's decoder would accept them: unknown keys are ignored, fields of newer
-//! versions are read, and `version` of an address is not compared with the address.
+//! versions are read, and `ips[].version` ("4" or "6") is not compared with the address's family.
 
 use crate::json::{Json, Node};
 use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};

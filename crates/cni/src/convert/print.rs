@@ -112,8 +112,8 @@ fn ip_json(ip: &Ip, version: Version) -> Json {
 /// Converts a route to JSON in the format of `version`.
 ///
 /// The specification has `mtu`, `advmss`, `priority`, `table` and `scope` only since 1.1.0. Like the reference plugins,
-/// cnm prints them since 0.3.0: CHECK and REPAIR get the result as `prevResult`, and without these keys would look for
-/// the route in the wrong table.
+/// cnm prints these keys for CNI 0.3.0 and newer. CHECK and `cnm repair` get the result back as `prevResult`, and
+/// without the keys would look for the route in the wrong table.
 fn route_json(route: &Route, version: Version) -> Json {
     let mut object = Members::new();
     let Route { dst, gw, mtu, advmss, priority, table, scope } = *route;

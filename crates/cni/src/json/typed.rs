@@ -1,7 +1,7 @@
 //! Reads JSON values as strings, numbers, booleans and addresses.
 //!
-//! A value of the wrong type is an error with code 6. A value of the right type that is invalid is an error with code
-//! 7.
+//! A value of the wrong type is a CNI error with code 6 (decoding failure). An invalid value of the right type has code
+//! 7 (invalid configuration).
 
 use std::fmt::Display;
 use std::net::IpAddr;
