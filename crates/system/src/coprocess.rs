@@ -1,4 +1,6 @@
 //! A child process that answers many requests, each with one line.
+//!
+//! A command that visits every container uses this to start a plugin once, instead of once for each container.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};

@@ -20,7 +20,7 @@ use crate::process::{self, Call, Limits, own_path, prepare_child};
 use crate::programs;
 use crate::user_namespace::is_in_user_namespace;
 
-/// How long a daemon may need to start. With 1,000 sandboxes, the resolver needs half a second.
+/// How long a daemon may need to start. With 1,000 containers, the DNS server `cnm-resolver` needs half a second.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a starting daemon is polled for readiness.
 const READY_INTERVAL: Duration = Duration::from_millis(1);
@@ -77,7 +77,7 @@ impl Daemon<'_> {
     ///
     /// Without its own unit, the daemon would be killed when the caller's session or service stops. A service is
     /// preferred, because systemd restarts it after a crash. But a service runs in systemd's namespaces, so a caller in
-    /// other namespaces gets a scope.
+    /// other namespaces gets a scope unit, whose process stays in the caller's namespaces.
     fn systemd_run(&self) -> Option<Vec<OsString>> {
         if !has_systemd() {
             return None;

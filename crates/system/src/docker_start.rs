@@ -1,4 +1,4 @@
-//! Detects that Docker is starting, and has yet to choose the policy of the IPv6 chain `FORWARD`.
+//! Detects that Docker is still starting, so that cnm does not enable IPv6 forwarding before Docker does.
 
 use std::fs;
 
@@ -8,8 +8,8 @@ use crate::programs::systemctl;
 /// Whether IPv6 forwarding is off, and must stay off until systemd has started Docker.
 ///
 /// Docker 28 sets the policy of `FORWARD` to drop only if it enables forwarding itself. If cnm enabled forwarding
-/// first, the policy would stay accept. Ordering cnm's units after Docker is not possible, because Docker needs
-/// `overlay-agent` and the network driver while it starts.
+/// first, the policy would stay accept, and the host would forward packets that Docker normally blocks. Ordering cnm's
+/// units after Docker is not possible, because Docker needs `overlay-agent` and the network driver while it starts.
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
     let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");

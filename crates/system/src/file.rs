@@ -17,7 +17,8 @@ pub enum Access {
 /// Whether a new file must survive a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// The file may be missing or empty after a power failure. For files that describe running containers.
+    /// The file may be missing or empty after a power failure. This suffices for files that describe running
+    /// containers, which do not survive the failure either.
     Volatile,
     /// The file and its name are on the disk when [`replace`] returns.
     Synced,

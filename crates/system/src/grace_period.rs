@@ -1,8 +1,12 @@
 //! Lets a short-lived process exit without waiting for the kernel's RCU grace periods.
 //!
 //! After a link or a firewall rule is deleted, the kernel waits 10 to 30 ms before it frees the memory. This blocks the
-//! system call that deletes the link, or the close(2) of the netfilter socket. [`send_in_child`] and
-//! [`ParkedSocket::new`] delegate the wait. If they return `None`, the caller has to wait itself.
+//! system call that deletes the link, or the close(2) of the netfilter socket. There are two ways to avoid the wait:
+//!
+//! - [`send_in_child`] lets a forked child send the netlink message that deletes the link.
+//! - [`ParkedSocket::new`] lets a kernel thread close the netfilter socket.
+//!
+//! If either function returns `None`, the caller has to make the blocking call itself.
 
 use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -23,8 +27,10 @@ const REAPERS: [&str; 6] = ["systemd", "tini", "catatonit", "docker-init", "podm
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// Allows this process to delegate the wait for RCU grace periods. Call it only in a single-threaded process that exits
-/// soon, because nothing reaps the children of [`send_in_child`].
+/// Allows this process to leave the wait for RCU grace periods to a forked child or a kernel thread.
+///
+/// Call it only in a single-threaded process that exits soon: the children of [`send_in_child`] stay zombies until this
+/// process exits and PID 1 reaps them.
 pub fn leave_to_others() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
@@ -49,7 +55,8 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
             return pidfd(u32::try_from(child).ok()?);
         }
 
-        // The child must die with the parent: once the parent's locks are released, sending the message is not safe.
+        // The child must die with the parent. The parent's locks protect the change that the message requests, and they
+        // are released when the parent exits.
         if prepare_child(Some(parent)).is_ok()
             && libc::dup2(socket, 0) == 0
             && libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0) == 0

@@ -13,7 +13,7 @@
 //! | [`log`] | the log of a daemon |
 //! | [`message`] | shortens long lists in messages |
 //! | [`running`] | finds and signals processes that are not children of this process |
-//! | [`upgrade`] | starts a daemon of an earlier release again |
+//! | [`upgrade`] | restarts a daemon that is too old to notice an upgrade itself |
 //! | [`file`](mod@file) | replaces files atomically, deletes and lists them |
 //! | [`text`] | reads configuration files in any usual encoding |
 //! | [`lock`] | file locks with a timeout |

@@ -1,4 +1,8 @@
 //! File locks with a timeout, so that a process which hangs while it holds a lock does not block all later calls.
+//!
+//! An *endpoint* is one container's interface in one network, and a *sandbox* is a container's network namespace.
+//! Endpoints, sandboxes and networks have no lock files of their own. Instead, each locks one byte of a common file, at
+//! an offset that comes from its hashed name or its inode number.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -26,7 +30,8 @@ pub const HOST_LOCK: &str = "/run/cnm.lock";
 pub const SANDBOX_LOCKS: &str = "/run/cnm-sandboxes.lock";
 /// Keeps a `cnm` command from removing or pruning a network while another command connects a container to it.
 ///
-/// Each network has a byte-range lock in this file, and so has each member of a firewalld zone.
+/// Each network has a byte-range lock in this file, and so has each subnet or interface that cnm adds to a firewalld
+/// zone.
 pub const NETWORK_LOCKS: &str = "/run/cnm-networks.lock";
 /// Protects the files of the DNS server.
 const DNS_LOCK: &str = "/run/cnm-dns.lock";
@@ -35,7 +40,7 @@ pub const LOCK_FILES: [&str; 4] = [HOST_LOCK, SANDBOX_LOCKS, NETWORK_LOCKS, DNS_
 /// The directory of the lock files if `/run` is read-only.
 const FALLBACK_DIRECTORY: &str = "/var/lib/cni/";
 /// How long to wait for a lock. Runtimes kill a plugin after a minute or more; this is shorter, so the user sees an
-/// error that names the holder.
+/// error that names the process that holds the lock.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout that replaces [`TIMEOUT`] in this process.
 static PROCESS_TIMEOUT: OnceLock<Duration> = OnceLock::new();
@@ -105,8 +110,9 @@ fn lock_byte(file: &File, offset: libc::off_t, mode: LockMode, if_held: IfHeld) 
     Ok(fcntl(file, command).map(drop)?)
 }
 
-/// Sets the timeout of all locks in this process, for a daemon that has other work and tries again. Only the first call
-/// counts.
+/// Replaces the default timeout of 30 seconds for all locks in this process. Only the first call counts.
+///
+/// `cnm repair --watch` uses this, because it has other work to do and can try the lock again later.
 pub fn set_timeout(timeout: Duration) {
     PROCESS_TIMEOUT.get_or_init(|| timeout);
 }
@@ -166,7 +172,8 @@ pub fn lock_zone_member(name: &str) -> Result<File, KernelError> {
 /// Locks an endpoint, so that a repair does not overlap with the DEL that deletes the endpoint's interface. The lock is
 /// released when the returned file is closed.
 ///
-/// # Errors If another process holds the lock for more than 30 seconds.
+/// # Errors
+/// If another process holds the lock for more than 30 seconds.
 pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
     // The name of the host-side veth identifies the endpoint. Its hash selects the byte to lock.
     open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))

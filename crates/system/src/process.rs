@@ -1,4 +1,4 @@
-//! Child processes: IPAM plugins, plugins called by `cnm`, iptables.
+//! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables.
 //!
 //! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors
 //! 0 to 2. [`run`] returns when the child has ended, also if the child did not read its input, or has started a
@@ -153,8 +153,8 @@ pub fn run(call: &Call<'_>) -> io::Result<Output> {
 
 /// Blocks SIGINT, SIGHUP, SIGQUIT and SIGTERM, so that this process is not ended in the middle of a change.
 ///
-/// Children receive the signals. If the user presses Ctrl-C, the child ends, and this process removes what the child
-/// has created.
+/// The signals are not blocked in children, except with `Call::outlives_parent`. If the user presses Ctrl-C, the child
+/// ends, and this process removes what the child has created.
 pub fn block_termination_signals() -> io::Result<()> {
     let signals = [Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGTERM];
     Ok(SigSet::from_iter(signals).thread_block()?)

@@ -1,4 +1,6 @@
 //! Finds and runs external programs: iptables, nft, busctl, systemd-run.
+//!
+//! Also recognises whether a file is one of cnm's own binaries.
 
 use std::ffi::OsStr;
 use std::io;
@@ -75,8 +77,8 @@ pub fn is_own_binary(path: &Path) -> io::Result<bool> {
 /// Whether a file is the binary of a cnm daemon. In all releases, these binaries contain the string `/run/cnm`.
 #[must_use]
 pub fn is_own_daemon(path: &Path) -> bool {
-    // `black_box` keeps the string in one piece in the binary. During an upgrade, the old daemon searches the new
-    // binary for it.
+    // During an upgrade, the old daemon searches the new binary for this string, so this binary must contain it, too.
+    // `black_box` keeps the compiler from splitting the string.
     contains(path, std::hint::black_box("/run/cnm")).unwrap_or(false)
 }
 

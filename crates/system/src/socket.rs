@@ -31,7 +31,8 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
     let mut response = String::new();
     match framing {
         Framing::Line => {
-            // The write can block, because a line of JSON may be larger than the socket's buffer.
+            // Set a timeout for the write, too. It can block, because a line of JSON may be larger than the socket's
+            // buffer.
             stream.set_write_timeout(Some(timeout))?;
             stream.write_all(format!("{request}\n").as_bytes())?;
             BufReader::new(stream).read_line(&mut response)?;
@@ -48,8 +49,10 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
 /// When [`listen`] replaces an existing socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Replace {
-    /// Always replace the socket. For a daemon whose lock already excludes a second instance: a killed instance may
-    /// release the lock while its socket still accepts connections.
+    /// Always replace the socket. This is for a daemon whose lock file already excludes a second instance.
+    ///
+    /// A test connection could mislead such a daemon: a killed instance may release the lock while its socket still
+    /// accepts connections.
     Always,
     /// Replace the socket only if it refuses connections.
     IfStale,

@@ -1,4 +1,5 @@
-//! Restarts a daemon of 0.1.0-beta or 0.1.0 with its new binary. Daemons of these releases do not notice an upgrade.
+//! Restarts a daemon of cnm 0.1.0-beta or 0.1.0 after an upgrade. Unlike later daemons, such a daemon does not notice
+//! that its binary was replaced.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

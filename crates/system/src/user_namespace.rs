@@ -15,8 +15,8 @@ pub fn is_in_user_namespace() -> bool {
 /// Returns the path that this process must use for a lock, socket or state file in `/run`.
 ///
 /// RootlessKit gives a user a new `/run`, with a symbolic link to each entry of the host's `/run`. If `/run/NAME` is
-/// such a link, the result is in `/run/NAME.rootless` instead. The links never change, so all processes of the user get
-/// the same path.
+/// such a link, it leads to root's files, so the returned path is in `/run/NAME.rootless` instead. The links never
+/// change, so all processes of the user get the same path.
 #[must_use]
 pub fn run_path(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
