@@ -92,7 +92,8 @@ impl Binding {
 
     /// Converts the binding to the result of ADD. `priority` is the metric of the routes.
     pub(crate) fn result(&self, priority: u32) -> AddResult {
-        // Some servers list several domains. Runtimes copy them into resolv.conf, so they must be valid.
+        // Some servers list several domains. Keep only the valid domain names, because runtimes copy them into
+        // resolv.conf.
         let domains = String::from_utf8_lossy(self.value(DOMAIN_NAME));
         let domains = domains.split([' ', '\0']).map(|domain| domain.trim_end_matches('.'));
         let search: Vec<String> = domains.filter(|domain| is_domain_name(domain)).map(str::to_owned).collect();
@@ -110,8 +111,8 @@ impl Binding {
         }
     }
 
-    /// Returns the routes of the binding. Classless static routes (option 121) override the options 3 and 33 (RFC
-    /// 3442).
+    /// Returns the routes of the binding. Classless static routes (option 121) override the routers (option 3) and the
+    /// static routes (option 33), as RFC 3442 requires.
     pub(crate) fn routes(&self) -> Vec<Route> {
         let classless = usable_routes(parse_classless_routes(self.value(CLASSLESS_ROUTES)), self.net());
         if !classless.is_empty() {

@@ -160,8 +160,8 @@ impl Client<'_> {
 
     /// Sends a DHCPREQUEST to `server.mac` repeatedly, until a reply arrives or the time `end` is reached.
     ///
-    /// A DHCPNAK counts only if it comes from `server.ip`: an authoritative server also refuses the addresses of other
-    /// servers.
+    /// A DHCPNAK counts only if it comes from `server.ip`. Other servers on the LAN see a broadcast request, too, and
+    /// an authoritative one refuses even a valid address that it has not assigned itself.
     fn request(
         &self,
         message: &ClientMessage<'_>,

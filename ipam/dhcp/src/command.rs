@@ -33,7 +33,9 @@ dhcp daemon: renews the leases of containers. The plugin dhcp starts it when it 
 struct Arguments {
     settings: DaemonSettings,
     pid_file: Option<PathBuf>,
-    /// COMPAT(0.1.0): the descriptor of the listening socket, which that release's plugin passes with `-listener`.
+    /// The descriptor of an inherited listening socket (`-listener`).
+    ///
+    /// COMPAT(0.1.0): only that release's plugin passes this argument.
     listener: Option<i32>,
 }
 

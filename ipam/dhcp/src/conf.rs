@@ -48,7 +48,8 @@ pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
 impl DhcpConf {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))?;
-        // Unlike other plugins, accept unknown keys in CNI_ARGS: `fromArg` may name any of them.
+        // Unlike other plugins, accept unknown keys in CNI_ARGS: an entry of `ipam.provide` can take its value from any
+        // key, by naming the key in `fromArg`.
         let argument =
             |name: &str| request.args.split(';').filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
         let mut options = Options::new();

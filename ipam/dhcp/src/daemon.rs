@@ -1,4 +1,4 @@
-//! The daemon's main loop: handles the plugin's requests, and schedules the renewal of leases. The module
+//! The main loop of `dhcp daemon`: handles the plugin's requests, and schedules the renewal of leases. The module
 //! `daemon_client` starts the daemon.
 
 use std::collections::BTreeSet;

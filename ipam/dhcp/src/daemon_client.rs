@@ -1,4 +1,5 @@
-//! Sends the plugin's requests to the daemon, and starts the daemon if it is not running.
+//! Sends the plugin's requests to `dhcp daemon`, which holds and renews the leases. Starts the daemon if it is not
+//! running.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -14,7 +14,8 @@ pub(crate) fn serialize<S: Serializer>(options: &Options, serializer: S) -> Resu
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Options, D::Error> {
     let mut options = Options::new();
-    // The keys are strings, because serde does not convert them to numbers inside of a tagged enum.
+    // Read the option numbers as strings. JSON keys are always strings, and serde does not convert them to numbers
+    // inside an internally tagged enum such as `DaemonRequest`.
     for (number, hex) in BTreeMap::<String, String>::deserialize(deserializer)? {
         let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
         let (Ok(number), Some(bytes)) = (number.parse(), bytes.collect()) else {

@@ -16,7 +16,7 @@ use crate::lease::{FormerConfig, LinkIdentity};
 use crate::message::Options;
 use crate::routes::{TABLE_MAIN, Transition, belongs_to, is_same_route, is_subnet_route};
 
-/// An interface in a sandbox.
+/// A container's interface, with the netlink sockets to change it.
 pub(crate) struct Interface {
     linux: Linux,
     link: Link,
@@ -85,7 +85,8 @@ impl Interface {
         // address to a virtual machine. Leave such an interface unchanged.
         let FormerConfig { binding: from, routes: Some(routes) } = former else { return Ok(()) };
         if from.net() != to.net() {
-            // Delete the old address first: deleting a subnet's primary address also deletes its secondary addresses.
+            // Delete the old address first. A new address in the same subnet would otherwise become a secondary
+            // address, which the kernel deletes together with the old, primary one.
             self.delete_address(from)?;
         }
         self.apply(Change::AddAddress(self.name(), Address::with_dad(to.net())), &[EEXIST])?;
@@ -96,8 +97,8 @@ impl Interface {
         self.replace_routes(&Transition { from, to, routes, link, priority, other_defaults: &other_defaults })?;
         self.replace_source_rules(from, to)?;
 
-        // Setting the MAC address makes the kernel send a gratuitous ARP for the new IP address. Ignore errors: ipvlan
-        // cannot set a MAC address.
+        // Setting the MAC address, even to the same value, makes the kernel send a gratuitous ARP for the new IP
+        // address. Ignore errors: ipvlan cannot set a MAC address.
         if let Some(mac) = self.link.mac {
             let _ = self.apply(Change::Mac(self.name(), mac), &[]);
         }
@@ -123,8 +124,10 @@ impl Interface {
             }
         }
 
-        // Delete the replaced routes. Also delete the subnet route that the kernel has added to the main table with the
-        // new address, if `sbr` had moved it to another table.
+        // Delete two kinds of unwanted routes:
+        // - Routes that the interface had before the lease changed.
+        // - The subnet route that the kernel has added to the main table with the new address, if the plugin `sbr`
+        //   (source-based routing) had moved the old subnet route to another table.
         let has_subnet_route = wanted.iter().any(|route| is_subnet_route(route, transition.to));
         for route in existing.into_iter().filter(|route| !wanted.iter().any(|other| is_same_route(route, other))) {
             let is_moved =

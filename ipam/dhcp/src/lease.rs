@@ -1,4 +1,6 @@
 //! A lease: the address that a DHCP server has given to an attachment for some time.
+//!
+//! An *attachment* is one container's interface in one network.
 
 use model::{Mac, OwnerTag, Route};
 use serde::{Deserialize, Serialize};
@@ -8,7 +10,7 @@ use crate::client::Server;
 use crate::clock::now;
 use crate::message::Options;
 
-/// The attachment to which a lease belongs.
+/// Identifies the container interface to which a lease belongs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct LeaseOwner {
     pub(crate) network: String,
@@ -86,8 +88,8 @@ pub(crate) struct Lease {
     pub(crate) since: i64,
     /// Whether the address or the routes have changed since ADD.
     pub(crate) has_changed: bool,
-    /// The previous configuration, kept until the new binding is applied to the interface and to the container's DNS
-    /// names.
+    /// The interface's previous address and routes, kept until the changed lease is applied to the interface and to the
+    /// container's DNS names.
     pub(crate) former: Option<FormerConfig>,
 }
 

@@ -1,6 +1,6 @@
-//! The JSON format of a lease file.
+//! The JSON format of the file in which `dhcp daemon` saves a lease, to keep renewing it after a restart.
 //!
-//! COMPAT(0.1.0): that release's files lack the keys that have a default.
+//! COMPAT(0.1.0): that release's files lack the keys that have `#[serde(default)]`.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,4 +1,11 @@
 //! The daemon's table of leases, and the requests that read and change it.
+//!
+//! The table has a `Slot` for each *attachment*, which is one container's interface in one network. Two kinds of
+//! threads change a slot: threads that handle the plugin's requests (ADD, DEL, …), and worker threads that renew leases
+//! in the background. A request interrupts a worker that waits for a DHCP server.
+//!
+//! A lease is *lost* if the container still has the address but the table has no lease for it, for example because the
+//! lease file was damaged when the daemon restarted.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -48,7 +55,7 @@ impl Slot {
     }
 }
 
-/// The opened sandbox and the DHCP options of an ADD or REPAIR request.
+/// The container's opened network namespace and the DHCP options of an ADD or REPAIR request.
 struct LeaseTarget {
     attachment: LeaseOwner,
     path: String,
@@ -73,7 +80,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Leases {
-    /// Takes over the leases of an earlier daemon.
+    /// Creates the table from the lease files that an earlier daemon has saved.
     pub(crate) fn open(settings: DaemonSettings, max_open_netns: rlim_t) -> Self {
         let leases = Self { settings, max_open_netns, slots: Mutex::default() };
         for lease in store::read_all(&leases.settings.socket) {
@@ -146,7 +153,8 @@ impl Leases {
 
             let mut renewal = self.new_renewal(target, link, State::Bound, ack);
             if let Err(error) = store::save(&self.settings.socket, &renewal.lease) {
-                // ADD fails, so release the address, unless an earlier ADD has left a lease in this slot.
+                // ADD fails, so release the address. The exception is an interface that has a lease from an earlier
+                // ADD, because the container may still use that address.
                 if slot.get().is_none() {
                     let _ = renewal.release(&self.settings);
                 }
@@ -263,7 +271,8 @@ impl Leases {
         Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
     }
 
-    /// Renews or applies a lease if that is due. Releases the lease if its container has ended.
+    /// Renews a lease, or updates the interface after the lease has changed, if either is due. Releases the lease if
+    /// its container has ended.
     pub(crate) fn maintain(&self, attachment: &LeaseOwner) {
         let Some(slot) = locked(&self.slots).get(attachment).cloned() else { return };
         let writer = locked(&slot.writer);

@@ -90,7 +90,7 @@ fn recorded_addresses(request: &Request) -> Result<Vec<Ip>, Error> {
 /// Fails if the leased address in the daemon's response is not among the addresses `recorded` in prevResult.
 fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(), Error> {
     let Some(address) = Node::root(response).ip("address")? else {
-        // COMPAT(0.1.0): the daemon's response has no address.
+        // COMPAT(0.1.0): a daemon of that release responds without the address, so there is nothing to compare.
         return Ok(());
     };
     let Some(first) = recorded.first() else { return Ok(()) };
@@ -202,8 +202,8 @@ impl Plugin for Dhcp {
         if !daemon.may_have_leases() {
             return Ok(());
         }
-        // With a network name, the daemon also reports containers that have lost their leases. That does not prevent an
-        // ADD, so only callers like `cnm status` request it.
+        // With a network name, the daemon also reports containers that have lost their leases. A lost lease does not
+        // prevent the next ADD, so pass the name only if the caller asks for all problems, as `cnm status` does.
         let network = request.asks_for_all_problems().then(|| request.network.clone());
         daemon.ask(&DaemonRequest::Status { network }).map(drop)
     }

@@ -1,4 +1,5 @@
-//! The requests to the daemon. A request is one line of JSON on its Unix socket, and so is the response.
+//! The plugin's requests to `dhcp daemon`. A request is one line of JSON on the daemon's Unix socket, and so is the
+//! response.
 //!
 //! The response to a request that has failed is a CNI error object: `code`, `msg`, `details`.
 
@@ -79,8 +80,10 @@ impl DaemonRequest {
     }
 }
 
-/// Returns the error for a [`DaemonRequest::Unknown`]. Keep the text: a network plugin detects that REPAIR is not
-/// supported by a message that begins with `unknown` and ends with the command.
+/// Returns the error for a [`DaemonRequest::Unknown`].
+///
+/// The message must begin with `unknown` and end with the command. By this pattern, the calling plugin, such as
+/// `macvlan`, detects that REPAIR is not supported.
 pub(crate) fn unknown_command(line: &str) -> Error {
     let json = Json::parse(line.as_bytes()).unwrap_or(Json::Null);
     Error::internal(format!("unknown command {}", Node::root(&json).required_text("command").unwrap_or_default()))

@@ -44,8 +44,10 @@ pub(crate) struct Renewal {
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
-        // `former` holds the interface's old address and routes until a changed lease is applied. `link`, the
-        // interface's index and MAC address, is missing in old lease files; `apply` fills it in.
+        // Schedule `apply`, which updates the interface and the lease file, in these cases:
+        // - The lease has ended or is unconfirmed.
+        // - `former` still holds the interface's old address and routes, so a change is unfinished.
+        // - `link`, the interface's index and MAC address, is missing, as in old lease files. `apply` fills it in.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();
         let apply_at = if is_applied { None } else { Some(now()) };
         Self {

@@ -40,8 +40,10 @@ pub(crate) fn is_same_route(first: &Route, second: &Route) -> bool {
 }
 
 impl Transition<'_> {
-    /// Returns the routes of the new binding. They keep the old routes' tables, which `sbr` or `vrf` may have chosen.
-    /// They also keep the old metrics, which rank the container's networks.
+    /// Returns the routes of the new binding. They keep two properties of the old routes:
+    ///
+    /// - The routing tables, which the plugins `sbr` or `vrf` may have chosen.
+    /// - The metrics, which decide which of the container's networks is preferred.
     pub(crate) fn routes_of_lease(&self) -> Vec<Route> {
         let old: Vec<&Route> = self.routes.iter().filter(|route| belongs_to(route, self.from)).collect();
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
@@ -82,8 +84,10 @@ impl Transition<'_> {
                 .unwrap_or_default();
         }
         // Among routes with equal metrics, the kernel uses the newest, which will be this route. So skip the metrics of
-        // other default routes, to take no traffic from them. The exception is a tie that the replaced route had
-        // already won: against an interface that was connected earlier, and so has a lower index.
+        // other default routes, to take no traffic from them.
+        //
+        // The exception: if this route replaces an old default route, it may share its metric with an interface that
+        // has a lower index. That interface was connected earlier, so the replaced route was already the newer one.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

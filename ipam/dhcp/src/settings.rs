@@ -1,4 +1,5 @@
-//! The settings of the daemon.
+//! The settings of `dhcp daemon`, and its access to containers' network namespaces, whose paths depend on the setting
+//! `-hostprefix`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

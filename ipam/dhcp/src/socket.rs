@@ -1,4 +1,5 @@
-//! The daemon's socket, and the files beside it.
+//! The Unix socket of `dhcp daemon`, and the files that are named after it. For `/run/cni/dhcp.sock`, these are
+//! `dhcp.sock.log`, `dhcp.sock.lock` and the directory `dhcp.sock.leases`.
 
 use std::fs::{self, File};
 use std::io;

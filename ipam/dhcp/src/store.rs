@@ -1,4 +1,5 @@
-//! Saves leases in files beside the socket, so that a restarted daemon keeps renewing them.
+//! Saves each lease in a file, so that a restarted `dhcp daemon` keeps renewing the lease. The directory is named after
+//! the daemon's socket: `/run/cni/dhcp.sock.leases` by default.
 
 use std::fmt::Display;
 use std::fs;
@@ -56,7 +57,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
     leases
 }
 
-/// Writes the file of a lease. It is not synced: no container survives a reboot.
+/// Writes the file of a lease. There is no fsync(2): after a power failure, the lease's container is gone, too.
 pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
     let path = path(socket, &lease.attachment);
     let text = lease.to_json().map_err(|error| file_error("save", &path, error))?;

@@ -53,7 +53,8 @@ impl Plugin for Static {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
                 return Err(Error::new(DRIFT, msg));
             };
-            // Compare the gateway only if one is configured. Otherwise the network plugin may have chosen its own.
+            // Compare the gateway only if one is configured. Without a configured gateway, the calling plugin, such as
+            // `bridge`, may have chosen one itself.
             if ip.gateway.is_some() && recorded.gateway != ip.gateway {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;
