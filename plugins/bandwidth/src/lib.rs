@@ -1,6 +1,9 @@
 //! The CNI plugin `bandwidth`: limits the traffic between a container and the host, in both directions.
 //!
 //! This crate parses the configuration. `model::Shaping` computes the parameters of the kernel's queueing disciplines.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 
@@ -65,8 +68,8 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
             needs.push(KernelFeature::U32);
         }
         let needs = Need::KernelFeatures(needs);
-        // `ForSome`: only containers with limits need the features, so STATUS reports code 51 (limited connectivity)
-        // instead of 50 (not available) if a feature is missing.
+        // If the runtime passes the limits, containers without limits can start even if a kernel feature is missing.
+        // `ForSome` then makes STATUS report code 51 (limited connectivity) instead of 50 (not available).
         vec![if by_runtime { Need::ForSome(Box::new(needs)) } else { needs }]
     }
 

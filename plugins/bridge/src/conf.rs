@@ -1,4 +1,7 @@
 //! Parses and checks the configuration of a bridge network.
+//!
+//! An *endpoint* is a container's interface in the network. The driver `vxlan-overlay` builds on a bridge network, and
+//! uses this parser, too.
 
 use std::net::IpAddr;
 
@@ -26,15 +29,17 @@ pub(crate) enum GatewayMode {
     Isolated,
 }
 
-/// How other hosts of the network learn which MAC address an endpoint has.
+/// How the other hosts of an overlay network learn a container's MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OtherHosts {
     /// The network is only on this host.
     None,
     /// Other hosts learn the MAC address from the endpoint's frames, so ADD announces the endpoint's addresses.
     Learn,
-    /// A control plane advertises the MAC address. Each bridge answers ARP requests for remote endpoints and does not
-    /// forward gratuitous ARP, so an IP address must always keep the same MAC address.
+    /// A control plane, such as `overlay-agent`, advertises the MAC address.
+    ///
+    /// Each bridge answers ARP requests for remote containers and does not forward gratuitous ARP. Nothing would update
+    /// the ARP caches on other hosts, so an IP address must always keep the same MAC address.
     ControlPlane,
 }
 
@@ -215,7 +220,7 @@ impl Bridge {
     /// Returns which connections from outside of the network are accepted; `None` if there is no rule for them.
     pub(crate) fn inbound(&self, family: Family) -> Option<Inbound> {
         match self.gateway_modes[family as usize]? {
-            // An internal network has a rule that drops all forwarded packets.
+            // An internal network needs no rule for inbound connections: another rule drops all its forwarded packets.
             _ if self.internal => None,
             GatewayMode::Isolated => None,
             GatewayMode::Nat => Some(Inbound::HostPorts),

@@ -1,6 +1,11 @@
-//! The network driver `bridge`: a Linux bridge on the host, and a veth pair for each endpoint.
+//! The network driver `bridge`: a Linux bridge on the host, and a veth pair for each container.
 //!
 //! One end of the veth pair is a port of the bridge, and the other end is the container's interface.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -149,8 +154,9 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // Set `arp_notify` after the link is up, so that the kernel announces the address only if the MAC
-                // address changes later.
+                // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid. Set
+                // `arp_notify` only after the link is up: the kernel then sends gratuitous ARP only if the MAC address
+                // changes later.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 join.announce = Some(owner.ifname.clone());
@@ -209,8 +215,10 @@ impl Bridge {
         self
     }
 
-    /// Enables hairpin mode, so that containers reach their own published ports even if bridged frames pass the
-    /// firewall (`bridge-nf-call-iptables`).
+    /// Enables hairpin mode, so that containers reach their own published ports.
+    ///
+    /// With `bridge-nf-call-iptables`, DNAT happens inside the bridge, and such a frame must leave by the bridge port
+    /// by which it came in. Only hairpin mode allows that.
     #[must_use]
     pub const fn with_hairpin(mut self) -> Self {
         self.hairpin = true;
@@ -291,7 +299,8 @@ impl Bridge {
     ///
     /// One end is a port of the bridge in that VLAN. The other end, `device`, gets the address.
     fn vlan_gateway_resources(&self, device: &str) -> Vec<SharedResource> {
-        // This `Owner` is not a real attachment. It only provides a hashed veth name that is the same for every ADD.
+        // `Owner` normally identifies a container's interface. Here it is made up, only to get a hashed veth name that
+        // is the same for every ADD.
         let port = Owner::new(&self.bridge, "gateway", device).host_link();
         let peer = Peer { name: device.to_owned(), netns: Netns::Host, mac: None };
         let pair = LinkSpec {
@@ -312,7 +321,7 @@ impl Bridge {
         ]
     }
 
-    /// Returns the objects that an endpoint needs for its lease: addresses, routes, and firewall rules for them.
+    /// Returns what a container needs to use `lease`, the IPAM plugin's result: addresses, routes and firewall rules.
     fn endpoint_resources(&self, owner: &Owner, lease: &AddResult) -> Vec<Resource> {
         let link = &owner.ifname;
         let mut resources = sysctls::of_sandbox(link, self.dad);

@@ -1,4 +1,5 @@
-//! Parses the configuration of `dnsname`.
+//! Parses the configuration of the plugin `dnsname`, and collects the DNS names under which other containers find the
+//! container.
 
 use cni::json::{Json, Node};
 use cni::{Command, Error, Request};
@@ -72,8 +73,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(host_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): that release did not store the additional Nomad names, so CHECK must not require them.
-    // REPAIR rewrites the entry, and so needs all names.
+    // COMPAT(0.2.0): a Nomad container that was attached by that release lacks the names from `nomad_names`, so CHECK
+    // must not require them. REPAIR rewrites the container's list of DNS names, and so needs all of them.
     if request.command != Command::Check || request.is_repair {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
         names.extend(with_domain(of_nomad, domain));
@@ -98,7 +99,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
 /// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // The list names the keys that are accepted without `IgnoreUnknown=1`. It does not limit the keys that can be read.
+    // The list names only the keys of `CNI_ARGS` that are accepted without `IgnoreUnknown=1`. The `NOMAD_*` keys can be
+    // read although they are not listed.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))

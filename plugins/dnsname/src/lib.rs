@@ -1,7 +1,11 @@
 //! The CNI plugin `dnsname`: containers of a network find each other by name. They query the daemon `cnm-resolver` at
 //! 127.0.0.11.
 //!
-//! This crate parses the configuration. The crate `dns` writes the files that the resolver reads, and starts it.
+//! This crate parses the configuration. The crate `dns` writes the files that the resolver reads, and starts the
+//! resolver.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 
@@ -46,8 +50,8 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
         };
 
         let mut result = previous;
-        // List the gateways as name servers, too: a container in a VM (Kata Containers) has its own loopback device and
-        // cannot reach the resolver at 127.0.0.11.
+        // The resolver also listens at this host's gateway addresses. List them as name servers, too: a container in a
+        // VM (Kata Containers) has its own loopback device and cannot reach the resolver at 127.0.0.11.
         let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
         let upstream = std::mem::replace(&mut result.dns.nameservers, nameservers);
         // The name servers in prevResult are the upstream servers only in the first ADD. Later calls get a result in
@@ -89,9 +93,10 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
     }
 }
 
-/// Returns whether the network is internal. The key `internal` belongs to the main plugin, such as `bridge`, and a
-/// chained plugin does not see it. So this infers the value from the routes and routing rules. `gateways` are the
-/// gateway addresses that this host has.
+/// Returns whether the network is internal, which means that containers cannot connect to the outside.
+///
+/// The key `internal` belongs to the main plugin, such as `bridge`, and a chained plugin does not see it. So this
+/// infers the value from the routes and routing rules. `gateways` are the gateway addresses that this host has.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);

@@ -1,5 +1,10 @@
-//! The dummy network driver: every endpoint is an interface in the sandbox that drops all packets. It gives a container
-//! an address without connecting it.
+//! The network driver `dummy`: each container gets an interface that drops all packets. The container has an IP
+//! address, but is not connected to anything.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 

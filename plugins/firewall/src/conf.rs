@@ -14,8 +14,10 @@ pub struct Firewall {
     pub(crate) forwarding_backend: ForwardingBackend,
     /// `ingressPolicy`: which other containers may reach the network's containers.
     pub(crate) ingress: Ingress,
-    /// `acceptPublishedPorts`: whether published ports are opened in a firewall that drops by default. `None` leaves
-    /// the decision to the host's settings.
+    /// `acceptPublishedPorts`: whether published ports are opened in a firewall that drops by default.
+    ///
+    /// `None` leaves the decision to the host: the same key in `/etc/cni/cnm-firewall.json`, else true unless ufw is
+    /// active.
     pub(crate) accepts_published: Option<bool>,
     /// `iptablesAdminChainName`: the chain for the administrator's own rules, which is evaluated first.
     pub(crate) admin_chain: String,
@@ -25,7 +27,7 @@ pub struct Firewall {
 
 pub(crate) fn parse(request: &Request) -> Result<Firewall, Error> {
     let parsed = parse_keys(&request.conf());
-    // An invalid configuration must not prevent the cleanup.
+    // DEL and GC fall back to the defaults, because an invalid configuration must not prevent the cleanup.
     if is_deleting(request.command) { Ok(parsed.unwrap_or_default()) } else { parsed }
 }
 

@@ -2,6 +2,9 @@
 //! (Docker, kube-proxy) would drop it. With `ingressPolicy` it also isolates networks from each other.
 //!
 //! This crate parses the configuration. The crate `netfilter` creates the rules.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Finds the interface that a configuration names.
+//! Finds the host interface that `host-device` moves into a container: by name, MAC address, sysfs path or PCI address.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -87,8 +87,9 @@ impl Device {
                 .with_details("it does not exist, or another container has it; see: ip link show")
         };
         match self {
-            // Do not check here that the interface exists. After its last container, it may have returned to the host
-            // under another name, and `lifecycle` restores the original name during ADD.
+            // Do not check here that the interface exists. When a container's namespace is deleted, the kernel may
+            // return the interface to the host under another name. The crate `lifecycle` restores the original name
+            // later in ADD.
             Self::Name(name) => Ok(name.clone()),
             Self::Mac(mac) => {
                 let link = host.links()?.into_iter().find(|link| link.mac == Some(*mac));

@@ -1,5 +1,10 @@
 //! The network driver `host-device`: gives an interface of the host to a container, for example a network card or one
 //! of its virtual functions (SR-IOV). DEL gives it back.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 

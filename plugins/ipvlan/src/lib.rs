@@ -1,5 +1,10 @@
-//! The ipvlan network driver: every endpoint is a link in the sandbox with IP addresses of its own and the MAC address
-//! of a parent interface.
+//! The network driver `ipvlan`: each container gets an interface with its own IP addresses and the MAC address of a
+//! parent interface, such as the host's `eth0`.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -17,8 +22,8 @@ use model::{
 /// An ipvlan network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ipvlan {
-    /// The parent interface. `None` for DEL and GC, which do not need it, and for CHECK if the configuration does not
-    /// name it.
+    /// The parent interface. ADD always has one. For other commands, it can be `None` if the configuration names no
+    /// valid parent.
     parent: Option<Parent>,
     mode: IpvlanMode,
     flag: IpvlanFlag,
@@ -47,7 +52,7 @@ reference plugin:
         let netns = if conf.flag("linkInContainer")? { Netns::Sandbox } else { Netns::Host };
         let previous = if command == Command::Add { request.prev_result()? } else { None };
         // The parent is the configured interface, else the interface in prevResult, else the interface with the default
-        // route. STATUS has no sandbox, so it can look up only the host's default route.
+        // route. STATUS has no container, so it can look up only the host's default route.
         let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),
             (None, Some(previous)) => Some(Parent { name: only_interface(previous)?, netns }),

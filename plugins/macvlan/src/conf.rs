@@ -17,7 +17,8 @@ pub(crate) enum Uplink {
     Parent(Parent),
     /// A dummy interface that ADD creates for the network (`internal`).
     Internal,
-    /// The parent is not known. DEL and GC do not need it, and STATUS cannot see a parent that is in a sandbox.
+    /// The parent is not known. DEL and GC do not need it, and STATUS cannot see a parent that is in a container
+    /// (`linkInContainer`).
     Unknown,
 }
 
@@ -37,16 +38,15 @@ pub struct Macvlan {
     pub(crate) broadcast_cutoff: Option<i32>,
     /// `hostAccess`: whether the host gets an address on the network. The reference plugin does not have this key.
     pub(crate) host_access: bool,
-    /// Addresses of the host on the network. If there are none, the host gets the gateway address of an internal
-    /// network.
+    /// `hostAddress`: the host's addresses for `hostAccess`. An internal network may omit them: the host then takes the
+    /// gateway address.
     pub(crate) host_addresses: Vec<IpAddr>,
     pub(crate) ipam: Option<String>,
     pub(crate) dns: Dns,
 }
 
 impl Macvlan {
-    /// Parses and checks a configuration. It asks the host for the default interface if the configuration names no
-    /// parent.
+    /// Parses and checks a configuration. The parent defaults to the interface that has the default route.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;

@@ -1,11 +1,11 @@
-//! The host's own interface on the network (`hostAccess`).
+//! Lets the host reach the containers of a macvlan network (the key `hostAccess`).
 //!
-//! The kernel does not pass frames between a macvlan and its parent. So the host cannot reach the endpoints by the
-//! parent, and needs a macvlan of its own.
+//! The kernel does not pass frames between a macvlan and its parent. So the host cannot reach the containers through
+//! the parent, and needs a macvlan of its own.
 //!
-//! On the parent, the host may already have an address of the same subnet. It must still reach the other machines of
-//! the subnet by the parent. So the address of the new interface has no subnet (prefix length 32 or 128), and there is
-//! one route for each endpoint.
+//! On the parent, the host may already have an address of the same subnet, and must still reach the subnet's other
+//! machines through the parent. A second route to the subnet could divert that traffic. So the address of the host's
+//! macvlan has the prefix length 32 or 128, and the host gets one route for each container.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use model::{Address, Family, Join, LinkKind, LinkSpec, MacvlanMode, Netns, Owner
 
 use crate::Macvlan;
 
-/// `RT_SCOPE_LINK`: the endpoints are on the link, not behind a gateway.
+/// `RT_SCOPE_LINK`: the containers are on the link, not behind a gateway.
 const SCOPE_LINK: u8 = 253;
 
 /// Describes the macvlan link `name`, through which the host reaches the network's containers.
@@ -55,7 +55,7 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
         // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(leased.iter().map(|ip| {
-            // The metric is a hash of the attachment, by which DEL finds the route.
+            // DEL finds this route by its metric, a hash of the network name, container id and interface name.
             let priority = owner.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };

@@ -1,5 +1,10 @@
-//! The network driver `macvlan`: each endpoint is a macvlan link in the sandbox. It has a MAC address of its own on the
-//! network of a parent interface.
+//! The network driver `macvlan`: each container gets an interface with its own MAC address on the LAN of a parent
+//! interface, such as the host's `eth0`.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -15,7 +20,7 @@ use model::{
     OwnerTag, Parent, Resource, SharedResource, network_group,
 };
 
-/// Index of the link in the sandbox, among the `interfaces` of the result.
+/// Index of the container's interface in the result's `interfaces`.
 const SANDBOX_INTERFACE: usize = 0;
 
 impl Driver for Macvlan {
@@ -73,8 +78,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             resources,
             lifetime: if creates_links { LinkLifetime::UntilLastEndpoint } else { LinkLifetime::UntilGc },
             endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
-            // Name these links even if `hostAccess` and `internal` are off. DEL and GC must find the links and their
-            // routes after the configuration has changed, too.
+            // List the host's macvlan (`hostAccess`) and the dummy parent (`internal`) even if those keys are off. The
+            // keys may have been on during ADD, and DEL and GC must still find the links and their routes.
             access_link: Some(self.host_link()),
             optional_links: vec![self.internal_parent(), self.host_link()],
             ..Network::default()

@@ -80,8 +80,8 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         }
     }
 
-    /// Zeroes only bytes that were used before. So the kernel need not provide pages for the unused part of a large
-    /// buffer.
+    /// Allocates zeroed memory, but writes only to bytes that were used before: the rest of the block is still zero.
+    /// This saves the page faults for the untouched part of a large buffer.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some((start, unused_from)) = self.reserve(layout) else {
             // SAFETY: the caller guarantees that `layout` is valid.

@@ -15,7 +15,7 @@ use plugin::{ChainedPlugin, NetworkPlugin, serve_by_name};
 /// The IPAM plugins that network plugins call without a child process.
 static BUILT_IN_IPAM: &[&(dyn Plugin + Sync)] = &[&host_local::HostLocal, &static_ipam::Static, &dhcp::Dhcp];
 
-/// Runs the plugin whose name the program has. Returns the exit status for `main`.
+/// Runs the plugin that the file name in `argv[0]` selects, for example `bridge`. Returns the exit status for `main`.
 #[must_use]
 pub fn run() -> ExitCode {
     let mut arguments = std::env::args_os();

@@ -1,4 +1,4 @@
-//! Parses the configuration of `portmap`.
+//! Parses the configuration of `portmap`, and chooses whether nftables or iptables publishes the ports.
 
 use std::ops::RangeInclusive;
 
@@ -12,8 +12,8 @@ use crate::mappings::{self, Mapping, Unusable, is_nerdctl};
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
 const MARK_BIT: u8 = 13;
 
-/// The maximum number of ports that a container can publish in the routing mesh (`ingress`). Every port costs nftables
-/// elements on every host of the overlay.
+/// The maximum number of ports that a container can publish in the routing mesh (`ingress`). There is a limit because
+/// every port adds nftables set elements on every host of the overlay.
 const MAX_INGRESS_PORTS: usize = 20_000;
 
 /// The range from which nerdctl picks host ports automatically. Before 2.1.6, nerdctl detects used ports only in
@@ -63,7 +63,8 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // If a host port is in use, the container normally waits to get it. The port is refused in two cases:
+            // If a host port is in use, ADD normally succeeds, and the container takes the port over when the other
+            // container is deleted. The port is refused in two cases:
             // - The key `STRICT_PORTS` is set. `cnm connect` and cnm's Docker and podman drivers set it.
             // - nerdctl calls ADD. nerdctl means to refuse such a port itself, but it searches only the iptables rules,
             //   and so can miss ports that cnm publishes with nftables.
@@ -144,7 +145,8 @@ impl Portmap {
     }
 }
 
-/// Returns the backend that the host prefers, unless kube-proxy needs the rules of iptables.
+/// Returns the firewall backend for a configuration that requests none: iptables if it is usable and kube-proxy runs in
+/// IPVS mode, else the backend that the host prefers.
 fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
     // In IPVS mode, kube-proxy assigns all service addresses to `kube-ipvs0`, so they look like host addresses and
     // would match published ports. Only the iptables backend avoids that: kube-proxy's iptables rules accept service
@@ -166,7 +168,7 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
         .with_details("publish fewer ports, or set hostIP to publish them only on the container's host"))
 }
 
-/// Checks that no key contradicts `ingress`.
+/// Refuses the keys that cannot be combined with `ingress`, which publishes the ports on all hosts of an overlay.
 fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     const CONFLICTING_KEYS: [&str; 5] =
         ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];

@@ -1,6 +1,9 @@
 //! The CNI plugin `portmap`: publishes ports of a container on the host, like `docker run -p`.
 //!
 //! This crate parses the configuration. The crate `netfilter` creates the rules.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 
@@ -115,8 +118,8 @@ If another container has a port already, this one gets it when that container is
     }
 }
 
-/// Returns the sandbox's resources for the routing mesh: they accept connections that other hosts forward, and route
-/// the replies back.
+/// Returns what a container needs if its ports are published on all hosts (`ingress`): NAT rules that accept the
+/// connections which other hosts forward, and routing for the replies.
 fn ingress_resources(owner: &Owner, previous: &AddResult) -> [Resource; 2] {
     let ips = addresses_of(previous, &owner.ifname);
     let sources = ips.iter().map(|ip| Source { address: ip.address, gateway: ip.gateway }).collect();
@@ -159,7 +162,7 @@ fn belongs_to(owner: &Owner, previous: &AddResult, position: usize, ip: &Ip) -> 
     }
 }
 
-/// Returns the sysctl that lets 127.0.0.1 use the published ports.
+/// Returns the sysctl that lets the host's processes reach the published ports at 127.0.0.1.
 ///
 /// The replies arrive at the bridge with the destination 127.0.0.1. The kernel drops them unless `route_localnet` is 1.
 fn route_localnet(publication: &Publication) -> Option<SharedResource> {

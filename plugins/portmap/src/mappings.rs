@@ -23,7 +23,7 @@ pub(crate) enum Unusable {
     /// the user has requested the port in this network.
     Refuse,
     /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
-    /// container to each of its networks.
+    /// container to each of its networks, and another network may be able to publish the port.
     Warn,
     /// Commands other than ADD skip the mapping silently.
     Ignore,

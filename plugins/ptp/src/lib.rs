@@ -1,5 +1,10 @@
-//! The ptp network driver: a veth pair connects every endpoint with the host, without a bridge. The host has a route to
-//! each endpoint and is the gateway of all.
+//! The network driver `ptp`: a veth pair connects each container to the host, without a bridge. The host has a route to
+//! each container, and is the containers' gateway.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -30,7 +35,10 @@ pub struct Ptp {
     ipam: Option<String>,
     /// The key `dns`, which replaces the DNS settings of the IPAM plugin.
     dns: Option<Dns>,
-    /// The subnets whose packets must not take the host's default route.
+    /// The subnets in `unreachableSubnetsFile`, such as a Kubernetes cluster's pod subnets.
+    ///
+    /// ADD gives each an `unreachable` route with a very high metric on the host. While the real route is missing,
+    /// packets to the subnet then cannot leak through the default route.
     unreachable_subnets: Vec<IpNet>,
 }
 
@@ -124,8 +132,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
     }
 }
 
-/// Reads the subnets in the file that the key `unreachableSubnetsFile` names. Only ADD uses them, so that the other
-/// verbs work without the file.
+/// Reads the subnets in the file that the key `unreachableSubnetsFile` names. Only ADD reads the file, so that the
+/// other commands work without it.
 fn parse_unreachable_subnets(request: &Request) -> Result<Vec<IpNet>, Error> {
     if request.command != Command::Add {
         return Ok(Vec::new());
@@ -151,8 +159,8 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
         let is_up = matches!(resource, Resource::Up { .. });
         resources.push(resource);
 
-        // Insert the routes to the gateway and the subnet right after the link is up, because the lease's routes depend
-        // on them.
+        // Insert the routes to the gateway and the subnet right after the link is up, because the IPAM plugin's routes
+        // depend on them.
         if is_up {
             let routes = lease.ips.iter().filter_map(routes_of_address).flatten();
             resources.extend(routes.map(|route| Resource::Route { netns: Netns::Sandbox, link: link.into(), route }));

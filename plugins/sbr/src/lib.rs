@@ -1,5 +1,8 @@
 //! The CNI plugin `sbr`, source-based routing: a container with several interfaces sends each packet through the
 //! interface that has the packet's source address.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,10 @@
-//! The network driver `tap`: the endpoint is a tap, whose other end a program in the sandbox opens. Virtual machines in
-//! containers use it as their network card.
+//! The network driver `tap`: each container gets a tap device, which a program in the container opens. A virtual
+//! machine in the container uses the tap as its network card.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -18,7 +23,7 @@ const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSo
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TapNetwork {
     tap: Tap,
-    /// A bridge of the sandbox that the tap is a port of.
+    /// The key `bridge`: a bridge inside the container, which gets the tap as a port.
     bridge: Option<String>,
     mac: Option<Mac>,
     mtu: Option<u32>,

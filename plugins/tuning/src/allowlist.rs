@@ -1,8 +1,8 @@
 //! Checks sysctls against `/etc/cni/tuning/allowlist.conf`, like the reference plugin.
 //!
 //! Each line is a regular expression. It matches if it occurs anywhere in the sysctl's name, as the configuration
-//! spells it. `regex_lite` does not support all of Go's syntax (`\Q…\E`, Unicode classes). Such a line is an error, so
-//! that it does not allow more than the administrator wants.
+//! spells it. `regex_lite` does not support all of Go's syntax (`\Q…\E`, Unicode classes). A line with unsupported
+//! syntax is an error, because a misread line could allow more than the administrator wants.
 
 use std::fs;
 use std::io;

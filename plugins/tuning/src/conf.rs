@@ -8,7 +8,8 @@ use model::configuration::{MacSource, is_deleting, mtu, wanted_mac};
 
 use crate::{allowlist, sysctl};
 
-/// Default of `dataDir`, where the original values are saved. The reference plugin uses the same directory.
+/// Default of `dataDir`, where ADD saves the interface's original settings for DEL to restore. The reference plugin
+/// uses the same directory.
 const DIRECTORY: &str = "/run/cni/tuning";
 /// Where a MAC address can be requested. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] =
@@ -30,7 +31,8 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
     let directory = conf.text("dataDir")?.unwrap_or(DIRECTORY).to_owned();
     if is_deleting(request.command) {
-        // DEL and GC need only the saved values. An invalid configuration must not prevent the cleanup.
+        // DEL and GC need only the directory in which ADD has saved the interface's original settings. An invalid
+        // configuration must not prevent the cleanup.
         return Ok(Tuner { directory, ..Tuner::default() });
     }
 
@@ -81,7 +83,8 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
 
 /// Returns the paths and values of the sysctls.
 ///
-/// One source must not contain the same sysctl in two spellings, since it is unclear which value is meant.
+/// An entry of `args.cni` overrides the configuration's entry. Within either of the two, it is an error to spell one
+/// sysctl in two ways (`net.core.somaxconn`, `net/core/somaxconn`), because it is unclear which value is meant.
 fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(String, String)>, Error> {
     let mut list: Vec<ParsedSysctl> = Vec::with_capacity(entries.len());
     for SysctlEntry { source, key, value } in entries {

@@ -1,7 +1,10 @@
 //! The CNI plugin `tuning`: sets sysctls of a container and attributes of its interface, such as MAC and MTU.
 //!
-//! This crate parses the configuration. `lifecycle` saves the original attributes, changes them, and restores them on
-//! DEL.
+//! This crate parses the configuration. The crate `lifecycle` saves the original attributes, changes them, and restores
+//! them on DEL.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 
@@ -52,8 +55,8 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             attributes: *attributes,
             directory: directory.clone(),
         };
-        // An `unreachable` route does not disappear with the interface. Its metric is a hash of the attachment, by
-        // which DEL finds the route.
+        // An `unreachable` route does not disappear with the interface. So DEL must delete the route, and finds it by
+        // its metric: a hash of the network name, container id and interface name.
         let routes = unreachable
             .iter()
             .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });

@@ -1,6 +1,11 @@
 //! The network driver `vlan`: the container gets an IEEE 802.1Q VLAN interface on a parent interface (the key
 //! `master`), with the parent's MAC address. The kernel allows only one interface per parent and VLAN id, so a network
 //! can have only one container on each host.
+//!
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
+//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
+//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! namespace.
 
 #![forbid(unsafe_code)]
 
@@ -15,7 +20,7 @@ use model::{
 /// A parsed `vlan` configuration: one VLAN on a parent interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vlan {
-    /// The parent interface. `None` for DEL and GC, which do not need it.
+    /// The parent interface. `None` only for DEL and GC, if the key `master` is missing or invalid.
     master: Option<Parent>,
     id: u16,
     mtu: Option<u32>,

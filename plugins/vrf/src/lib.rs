@@ -1,5 +1,8 @@
 //! The CNI plugin `vrf`: puts the interface of a container into a VRF, which has a routing table of its own. So the
 //! subnets of several networks of a container may overlap.
+//!
+//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
+//! network. `cleanups` lists what DEL and GC remove.
 
 #![forbid(unsafe_code)]
 
