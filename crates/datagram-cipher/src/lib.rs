@@ -1,8 +1,8 @@
 //! XChaCha20-Poly1305 for the datagrams of `overlay-agent`, as two functions that are not generic.
 //!
-//! Generic code is compiled with the crate that instantiates it. Instantiating the cipher here lets the development
-//! build optimise it without optimising the whole agent. Otherwise, the agent's simulation tests spend most of their
-//! time in the cipher.
+//! This is a separate crate to speed up the agent's simulation tests, which would spend most of their time in an
+//! unoptimised cipher. The cipher's library is generic, and generic code is compiled with the settings of the crate
+//! that instantiates it. So the development build can optimise this small crate instead of the whole agent.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,7 @@
 //! ICMP echo requests and replies, as raw sockets send and receive them.
 //!
-//! The 16-bit identifier and the 16-bit sequence number of a packet are treated as one 32-bit number.
+//! The 16-bit identifier and the 16-bit sequence number of a packet are treated as one 32-bit number, by which the
+//! caller matches a reply to its request.
 
 use std::net::IpAddr;
 
@@ -9,7 +10,8 @@ use smoltcp::wire::{IPV4_HEADER_LEN, Icmpv4Message, Icmpv4Packet, Icmpv6Message,
 /// The length of an echo request without data.
 pub const HEADER_LENGTH: usize = 8;
 
-/// Builds an echo request without data. Zeros can be appended, because they do not change the checksum.
+/// Builds an echo request without data. For a larger packet, the caller can append zeros, which do not change the
+/// checksum.
 #[must_use]
 pub fn request(destination: IpAddr, number: u32) -> Vec<u8> {
     let message_type = match destination {

@@ -1,7 +1,8 @@
-//! What the daemons and `cnm status` report to an administrator.
+//! The type `Problem`: a fault that cnm's daemons or `cnm status` report to an administrator, with advice.
 //!
-//! The agent's socket, the Kubernetes daemon's status file and `cnm status --json` each have their own JSON form of a
-//! problem. Those forms are fixed, so each is converted beside the code that writes it.
+//! The type has no serialization here, because there are three JSON formats that must not change: on the socket of
+//! `overlay-agent`, in the Kubernetes daemon's status file, and in the output of `cnm status --json`. The code that
+//! writes a format also does the conversion.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,10 @@
-//! All plugins in one executable.
+//! The binary `cnm-plugins`: all CNI plugins in one file. It runs the plugin under whose name it is executed, for
+//! example `bridge`.
 
 use std::process::ExitCode;
 
-/// The plugins' heap. 512 KiB are enough for every call except a GC of a very large network.
+/// The plugins' heap. 512 KiB are enough for every call except a GC of a very large network, which takes the rest from
+/// the system allocator.
 #[global_allocator]
 static ALLOCATOR: multicall::Arena<{ 512 * 1024 }> = multicall::Arena::empty();
 

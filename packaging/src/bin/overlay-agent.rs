@@ -1,4 +1,4 @@
-//! The control plane of overlay networks.
+//! The binary `overlay-agent`: the daemon on each host that is the control plane of VXLAN overlay networks.
 
 use std::process::ExitCode;
 
