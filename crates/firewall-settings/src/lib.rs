@@ -1,10 +1,14 @@
-//! The host's settings in [`FILE`]: what cnm may do in the firewalls of other programs.
+//! Reads `/etc/cni/cnm-firewall.json`, in which the administrator limits what cnm may do in other programs' firewalls.
+//!
+//! If such a firewall drops forwarded packets by default, cnm adds rules to it that accept the containers' packets. The
+//! file says whether these rules open published ports, and which nftables tables may get the rules:
 //!
 //! ```json
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
 //! ```
 //!
-//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and 0.3.0 rejects unknown keys in that file.
+//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and cnm 0.3.0 rejects unknown keys in that
+//! file.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -78,8 +82,8 @@ impl FirewallSettings {
         Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
     }
 
-    /// Whether cnm may add rules to a table, written like `table inet filter`. Returns `None` if the table is in
-    /// neither `allowedTables` nor `forbiddenTables`.
+    /// Whether cnm may add rules to a table. `table` must print like `table inet filter`. Returns `None` if the table
+    /// is in neither `allowedTables` nor `forbiddenTables`.
     #[must_use]
     pub fn allows_rules_in(&self, table: &impl ToString) -> Option<bool> {
         let table = table.to_string();
@@ -90,7 +94,7 @@ impl FirewallSettings {
     }
 }
 
-/// Parses a list of tables, and writes each as `nft list tables` prints it.
+/// Parses the list of tables under `key`. Returns each table as `nft list tables` prints it: `table inet filter`.
 fn parse_tables(root: &Node<'_>, key: &str) -> Result<Vec<String>, Error> {
     let mut tables = Vec::new();
     for table in root.strings(key)? {
