@@ -1,8 +1,12 @@
 //! Redirects DNS queries for the networks' gateway addresses to the sockets of `cnm-resolver`. This leaves port 53 of
 //! the host free for another DNS server.
 //!
-//! The rules rewrite ports without NAT: a query after all other chains, a response before them. So the host's firewall
-//! and connection tracking see only port 53, and a change applies at once to clients that keep their socket.
+//! For example, a query to 10.1.2.1:53 gets the resolver's port as its destination port, and the response gets the
+//! source port 53 back. A query is rewritten after all other chains, and a response before them, so the host's firewall
+//! and connection tracking see only port 53.
+//!
+//! The rules rewrite each packet instead of using NAT, which decides only once per connection. So a change of the rules
+//! applies at once, even to clients that keep their socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -42,7 +46,8 @@ static CONTAINERS: [Set; 2] = [
     Set { table: TABLE, ..set("containers6", &[Ipv6, Ipv6]) },
 ];
 
-/// The gateways, each with the containers whose queries are redirected even if another DNS server listens on port 53.
+/// Maps each gateway address to the addresses of its local containers. These containers' DNS queries go to
+/// `cnm-resolver` even if another DNS server listens on port 53.
 pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 
 /// The rules that redirect DNS queries for gateways, in the network namespace of the calling thread.
@@ -50,9 +55,10 @@ pub type GatewayClients = BTreeMap<IpAddr, BTreeSet<IpAddr>>;
 pub struct GatewayRedirection {
     /// The port of the resolver's sockets.
     port: u16,
-    /// A copy of the elements in the kernel, which saves listing them for each change. `None` if they are unknown.
+    /// The gateways and containers that the kernel's sets contain, or `None` if unknown. This copy saves a dump of the
+    /// sets for each change.
     installed: Option<GatewayClients>,
-    /// The last generation of nf_tables in which `check` found all elements.
+    /// The generation (nf_tables' transaction counter) at which `check` last found the sets complete.
     checked: Option<u32>,
 }
 
@@ -63,7 +69,8 @@ impl GatewayRedirection {
         Self { port, installed: None, checked: None }
     }
 
-    /// Redirects the queries to exactly these gateways. Without gateways, the table is deleted.
+    /// Redirects the DNS queries that are addressed to the `wanted` gateways, and no others. Without gateways, the
+    /// table is deleted.
     ///
     /// # Errors
     /// If the kernel lacks a module, or if the network namespace belongs to a user namespace.
@@ -88,7 +95,8 @@ impl GatewayRedirection {
         let is_updated = changes.as_ref().is_some_and(|steps| commit_in_chunks(&mut nft, steps).is_ok());
         if !is_updated {
             let mut steps = Vec::new();
-            // Delete only a table that exists: any deletion makes the container wait for an RCU grace period.
+            // Delete only a table that exists: any deletion in nf_tables costs an RCU grace period, which would delay
+            // the container's start.
             if nft.ask(&[Request::Table(TABLE)])?.replies[0].exists() {
                 steps.extend(delete_table());
             }
@@ -97,7 +105,8 @@ impl GatewayRedirection {
         }
         self.installed = Some(wanted);
 
-        // Closing is slow after a deletion. The table may have been replaced, or `changes` may begin with deletions.
+        // Closing the socket is slow if it has deleted something. That may be the case if the table was replaced
+        // (`changes` is `None`), or if `changes` has deletions, which always come first.
         if changes.is_none_or(|steps| matches!(steps.first(), Some(Step::DeleteElement(_)))) {
             close_in_background(nft);
         }
@@ -164,7 +173,8 @@ fn open(chains: &[Chain]) -> Result<TableState, KernelError> {
     Ok(TableState { nft, generation: view.generation, has_rules: have_all_rules(chains, &view.replies) })
 }
 
-/// Returns the steps that delete the table. They also succeed if it does not exist.
+/// Returns the steps that delete the table. They first create the table if it is missing, so that the deletion cannot
+/// fail.
 fn delete_table() -> [Step; 2] {
     [Step::AddTable(TABLE, ""), Step::DeleteTable(TABLE)]
 }
@@ -178,7 +188,7 @@ fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
     steps
 }
 
-/// Returns the elements of `clients` that `other` does not have.
+/// Returns the set elements for the gateways and containers that are in `clients`, but not in `other`.
 fn elements_missing_in(other: &GatewayClients, clients: &GatewayClients) -> Vec<Element> {
     let mut elements = Vec::new();
     let none = BTreeSet::new();
@@ -210,7 +220,8 @@ fn chains(port: u16) -> Vec<Chain> {
     let queries = Family::BOTH.map(|family| {
         to_gateway(Rule::default(), family).verdict(Verdict::Goto(SELECT_SERVER.into())).comment("to a gateway")
     });
-    // Only UDP needs the reverse path check: a TCP connection cannot be opened from a forged address.
+    // The resolver identifies a container by its source address, so drop queries that fail the reverse path check. Only
+    // UDP needs this check: a TCP connection cannot be opened from a forged address.
     let forged = Family::BOTH.map(|family| {
         let query = to_gateway(Rule::default().port(Protocol::Udp, Selector::DPORT, DNS_PORT), family);
         query.not_by_reverse_path().verdict(Verdict::Drop).comment("the resolver knows containers by their address")

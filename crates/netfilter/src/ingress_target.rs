@@ -1,5 +1,9 @@
-//! The DNAT rules inside a sandbox that translate ingress addresses to the container's own address. An ingress address
-//! is an alias to which another host forwards connections for this container. Each host uses a different alias.
+//! The DNAT rules in a container's network namespace (sandbox) that let it serve a port which all hosts of an overlay
+//! publish (routing mesh).
+//!
+//! When a client connects to another host, that host forwards the connection to an *ingress address*: an alias for this
+//! container, from 240.0.0.0/4 for IPv4. Each host uses a different alias. The rules translate all aliases to the
+//! container's own address.
 //!
 //! Conntrack changes the source of each response back to the ingress address. The container's host uses this source
 //! address to route the response back to the host that forwarded the connection.

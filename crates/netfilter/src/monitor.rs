@@ -1,4 +1,9 @@
-//! Watches nf_tables for transactions that may cut off containers.
+//! Watches the host's nf_tables for changes that may break the containers' networking, so that the caller can repair
+//! the rules.
+//!
+//! Examples are `nft flush ruleset`, a reload of firewalld, and `ufw enable`. Such a change can delete cnm's own
+//! tables, or its *accept rules*: the rules that cnm adds to other programs' firewalls to let the containers' packets
+//! through.
 
 use std::collections::HashSet;
 use std::io;
@@ -127,16 +132,19 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
             Some(FirewallDamage::RulesDeleted)
         }
         Event::RuleDeleted(_) if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
-        // firewalld forgets the subnets in its zones when it is reloaded.
+        // A deletion in firewalld's table may be part of a reload, in which firewalld forgets the subnets that cnm has
+        // added to its zones.
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
-        // ufw has become active.
+        // ufw has become active: `UFW_CHAIN` exists only while ufw is enabled.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // In another program's forward chain, cnm's accept rules may have to move after the change. In cnm's own
-        // forward chain, a new rule may mean that a saved ruleset with stale rules was restored.
+        // In another program's forward chain, cnm's accept rules must stay right before the final drop rule or the
+        // policy, so they may have to move. In cnm's own forward chain, a new rule may mean that a saved ruleset with
+        // stale rules was restored.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
             Some(FirewallDamage::Possible)
         }
-        // Ignore the table `nat`, in which the reference plugins routinely delete chains.
+        // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
+        // routinely delete chains.
         _ if is_own || table == "nat" => None,
         // A rule that drops every packet was added or deleted. That can change whether the table counts as a VPN's kill
         // switch, to which cnm adds no accept rules.

@@ -1,4 +1,6 @@
-//! The kernel's notifications of changed published ports.
+//! Recognises the nf_tables notifications which show that a container has published or released a host port.
+//!
+//! `overlay-agent` waits for these notifications, so that all hosts of an overlay can publish the port, too.
 
 use model::Family;
 use netlink::messages;
@@ -10,7 +12,8 @@ use crate::wire::{Event, Notification};
 /// The multicast group of `NETLINK_NETFILTER` in which the kernel reports changes of nf_tables (`NFNLGRP_NFTABLES`).
 pub const NFTABLES_GROUP: u32 = 7;
 
-/// Whether a datagram of [`NFTABLES_GROUP`] reports a change of the published ports, or may have deleted them.
+/// Whether a datagram of [`NFTABLES_GROUP`] reports that cnm's maps of published ports have changed, or may have been
+/// deleted.
 #[must_use]
 pub fn concerns_published_ports(datagram: &[u8]) -> bool {
     let notifications = messages(datagram).filter_map(|message| Notification::read(&message));

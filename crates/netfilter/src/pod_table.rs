@@ -1,5 +1,11 @@
-//! Maintains the table `inet cnm-pods` on a Kubernetes node with routed pods. The table applies source NAT, and accepts
-//! the tunnel's VXLAN packets only from other nodes. With WireGuard, it drops pods' packets that bypass the tunnel.
+//! Maintains the nftables table `inet cnm-pods` on a Kubernetes node.
+//!
+//! Each node has its own pod subnets (`podCIDRs`). It reaches another node's pods either through a tunnel (VXLAN or
+//! WireGuard), or by a *direct route*, without encapsulation. The table has three jobs:
+//!
+//! - It applies source NAT, for example to the pods' packets that leave the cluster.
+//! - With VXLAN, it accepts the tunnel's packets only from other nodes.
+//! - With WireGuard, it drops the pods' packets that would bypass the tunnel unencrypted.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,7 +26,7 @@ const TO_PODS: &str = "to-other-nodes";
 const SENDERS: &str = "vxlan-senders";
 /// The prefix of the names of the pods' interfaces on the node.
 const POD_LINK_PREFIX: &str = "veth";
-/// The mark of the packets that kube-proxy masquerades.
+/// The bit in the firewall mark by which kube-proxy selects the packets that it masquerades.
 const KUBE_PROXY_MARK: u32 = 0x4000;
 
 static NODES4: Set = Set { table: TABLE, ..set("nodes4", &[DataType::Ipv4]) };
@@ -48,11 +54,13 @@ pub struct PodRules {
     pub pod_cidrs: Vec<IpNet>,
     /// The name of the tunnel device.
     pub tunnel: &'static str,
-    /// The VXLAN endpoint whose senders are filtered. `None` if the tunnel authenticates its senders itself.
+    /// Where this node receives VXLAN packets, which only other nodes may send. `None` with WireGuard, which
+    /// authenticates its senders itself.
     pub vxlan: Option<VxlanEndpoint>,
     /// The subnets whose packets may enter and leave the node only through the tunnel. Empty without encryption.
     pub encrypted: Vec<IpNet>,
-    /// The prefix lengths that occur in [`PodElements::direct`], as one subnet per family and length.
+    /// The distinct netmasks of the subnets in [`PodElements::direct`], such as `255.255.255.0/24`. Each netmask gets
+    /// its own set and rule.
     pub direct_masks: BTreeSet<IpNet>,
     /// The destinations for which the packets of pods are not masqueraded.
     pub unmasqueraded: Vec<IpNet>,
@@ -78,7 +86,7 @@ pub struct VxlanEndpoint {
 pub struct PodElements {
     /// The addresses of the other nodes.
     pub nodes: BTreeSet<IpAddr>,
-    /// The `podCIDRs` with a direct route.
+    /// The other nodes' `podCIDRs` that this node reaches without the tunnel.
     pub direct: BTreeSet<IpNet>,
 }
 
@@ -90,14 +98,14 @@ impl PodElements {
     }
 }
 
-/// Elements by the name of their set and their key.
+/// A collection of set elements. Maps each element's set name and key to the definition of its set.
 type Keys = std::collections::BTreeMap<(&'static str, Vec<u8>), &'static Set>;
 
 /// The table `inet cnm-pods`, in the network namespace of the thread that opened it.
 #[derive(Debug)]
 pub struct PodTable {
     nft: Nft,
-    /// The settings from which this value has last written the rules. `None` before the first write.
+    /// The settings from which `synchronize` has last written the rules. `None` before the first write.
     written: Option<PodRules>,
 }
 
@@ -120,7 +128,7 @@ impl PodTable {
             self.nft.commit(&Vec::from_iter([table].into_iter().chain(sets.iter().copied().map(Step::AddSet))))?;
         }
 
-        // Write the elements before the rules, which would otherwise drop the packets of valid nodes for a moment.
+        // Fill the sets before writing the rules. The rules drop VXLAN packets from nodes that are not in the sets.
         let existing = self.nft.elements(&sets)?.into_iter().map(|one| ((one.set.name, one.key), one.set)).collect();
         let count = self.replace(&existing, &elements.keys())?;
         if is_current {
@@ -186,10 +194,12 @@ impl PodRules {
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
-        // Run before other programs' NAT chains, which could masquerade the packets that this chain must drop.
+        // The chain `postrouting` drops VXLAN packets to other nodes unless this node has sent them itself. It must run
+        // before other programs' NAT chains (priority 100), which could give such a packet this node's address.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
-        // Only the first source NAT of a connection counts, so run after the administrator's chains (priority 100).
+        // Masquerade after the administrator's NAT chains (priority 100), so that the administrator's rules win: only
+        // the first source NAT of a connection counts.
         let late_nat = Hook::nat(HookPoint::Postrouting, 200);
         chains.push(chain("masquerading", Some(late_nat), self.masquerading()));
 
@@ -217,8 +227,8 @@ impl PodRules {
         chains
     }
 
-    /// Returns rules that drop packets with a pod's address, unless their `interface` is the tunnel or stays within the
-    /// node. `match_address` selects the source or the destination address.
+    /// Returns rules that drop packets with a pod's address, unless their `interface` is the tunnel, a local pod's veth
+    /// or `lo`. `match_address` selects the source or the destination address.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         let mut rules = vec![unchanged(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
@@ -231,7 +241,7 @@ impl PodRules {
         rules
     }
 
-    /// Returns the rules of the chain `postrouting`. They decide before other programs' source NAT.
+    /// Returns the rules of the chain `postrouting`. The chain runs before other programs' source NAT.
     fn nat(&self) -> Vec<Rule> {
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
@@ -302,8 +312,9 @@ impl VxlanEndpoint {
         // Accept VXLAN packets even if this node uses only direct routes: while the cluster changes its routing mode,
         // other nodes may still use the tunnel.
         //
-        // Make this exception only for IPv4. A pod could forge its node's source address, and the kernel refuses to
-        // forward such a packet only in IPv4.
+        // Make this exception only for IPv4. Without a tunnel in use, the nodes filter only in the input hook, so no
+        // rule stops a pod that sends VXLAN packets with its node's source address. The kernel itself refuses to
+        // forward such a packet in IPv4, but not in IPv6.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

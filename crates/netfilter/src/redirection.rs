@@ -1,4 +1,7 @@
-//! Ports of the host and where packets to them are sent. Every backend uses these types.
+//! Describes published ports independently of the firewall backend (nftables or iptables).
+//!
+//! For `-p 8080:80`, the `HostPort` is TCP port 8080, and the `Redirection` leads from there to port 80 of the
+//! container's address.
 
 use std::net::IpAddr;
 
@@ -26,7 +29,7 @@ pub struct Redirection {
 }
 
 impl Redirection {
-    /// Returns the redirections of a publication.
+    /// Returns one redirection for each port that `publication` publishes in the family of its container address.
     pub(crate) fn of(publication: &Publication) -> impl Iterator<Item = Self> {
         let target = publication.target.addr();
         let family = Family::of(target);

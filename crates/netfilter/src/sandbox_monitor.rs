@@ -1,4 +1,8 @@
-//! Watches the tables that cnm has in sandboxes. A container that flushes its own firewall deletes them.
+//! Reports when cnm's nftables rules in a container's network namespace (sandbox) are deleted, so that the caller can
+//! restore them.
+//!
+//! These rules redirect DNS queries (`dns_redirection`) and connections from the routing mesh (`ingress_target`). A
+//! container deletes them by accident if it runs `nft flush ruleset` for its own firewall.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -27,8 +31,8 @@ pub struct SandboxChange {
 #[derive(Debug)]
 pub struct SandboxMonitor {
     socket: Netlink,
-    /// The netns IDs of the sandboxes in which cnm's rules were deleted by a transaction whose last notification has
-    /// not been read yet.
+    /// The netns IDs of the sandboxes that have lost cnm's rules, but are not reported yet. The report waits for the
+    /// transaction's last notification, which names the sending process.
     damaged: BTreeSet<i32>,
 }
 

@@ -3,7 +3,8 @@
 //! The kernel applies the NAT decision for a connection's first packet to all later packets. TCP connections end by
 //! themselves, but a UDP or SCTP client may keep its source port, and so the old destination, for a long time.
 //!
-//! An ingress port is a port that all hosts of an overlay publish and load-balance between its containers.
+//! An ingress port is a port that all hosts of an overlay publish and load-balance between the overlay's containers. A
+//! host reaches a container on another host by DNAT to an alias, the container's ingress address.
 
 mod socket;
 
@@ -59,11 +60,13 @@ pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelErr
 /// Deletes the conntrack entries that still send clients of the `changed` ingress ports to a wrong destination.
 /// `earlier` and `wanted` list each port's containers before and after the change.
 ///
-/// A container that was removed from a port loses all its entries, including TCP. The client's next packet then reaches
-/// another container, whose TCP reset makes the client reconnect.
+/// Which entries are deleted depends on the container to which they lead:
 ///
-/// A container on an unreachable host keeps only its established TCP and SCTP connections. A container on standby (it
-/// gets no new connections) loses its UDP entries, because a UDP client might otherwise never move on.
+/// - A container that was removed from the port loses all its entries, including TCP. The client's next packet then
+///   reaches another container, whose TCP reset makes the client reconnect.
+/// - A container on an unreachable host keeps only its established TCP and SCTP connections.
+/// - A container on standby (it gets no new connections) loses its UDP entries. A UDP client that keeps its source port
+///   would otherwise stay with that container forever.
 pub(crate) fn delete_without_target(
     changed: &BTreeSet<(Protocol, u16)>,
     earlier: &IngressPorts,

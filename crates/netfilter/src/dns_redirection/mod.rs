@@ -1,5 +1,9 @@
 //! Redirects a sandbox's DNS queries to the sockets that `cnm-resolver` has in that sandbox. This leaves port 53 free
 //! for a DNS server in the container.
+//!
+//! A sandbox is a container's network namespace. The resolver's sockets listen on other ports than 53, and the table
+//! `inet cnm-resolver` in the sandbox sends the queries there. It uses either DNAT, or rules that rewrite each packet
+//! without conntrack (see `DnsMethod`).
 
 mod stateless;
 
@@ -56,10 +60,13 @@ fn socket_for(protocol: Protocol, target: SocketAddr) -> SocketAddr {
 /// How queries are redirected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DnsMethod {
-    /// Rules rewrite each query and response without conntrack, so each address needs its own socket. The kernel
-    /// refuses such rules in user namespaces.
+    /// Rules rewrite each query and response without conntrack. The kernel refuses such rules in user namespaces.
+    ///
+    /// Each DNS server address needs its own socket, because only the socket's address and port tell the rules which
+    /// source address a response must get.
     Stateless,
-    /// DNAT redirects the queries. The sandbox then tracks all its connections, which costs a fifth of their CPU time.
+    /// DNAT redirects the queries. The sandbox then tracks all its connections, and the tracking takes a fifth of a
+    /// connection's CPU time.
     Nat,
 }
 
@@ -112,7 +119,7 @@ impl DnsRedirection {
         // - `steps` is empty, which here means that the rules are missing, incomplete or use the other method.
         // - The method is stateless. Its rules contain the addresses, so updating the maps is not enough.
         //
-        // In all other cases, `steps` only updates the NAT maps, which keeps the connections.
+        // In all other cases, `steps` only updates the NAT maps, so existing DNS connections keep working.
         if steps.is_empty() || method == DnsMethod::Stateless {
             steps.clear();
             if self.method.is_some() {
@@ -139,7 +146,8 @@ impl DnsRedirection {
     /// Whether the queries to all these addresses are redirected.
     pub fn exists(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<bool, KernelError> {
         let Some(method) = self.method else { return Ok(false) };
-        // Use dummy sockets: only the keys of the maps and the number of rules are compared.
+        // Use port 0 as a placeholder for the resolver's sockets. The check compares only the maps' keys and the number
+        // of rules, and neither depends on the sockets.
         let targets = addresses.iter().map(|address| (*address, SocketAddr::new(*address, 0))).collect();
         let chains = chains(method, &targets);
         let wanted = elements(&targets);

@@ -1,4 +1,8 @@
-//! The rules that redirect queries without connection tracking.
+//! The rules that redirect a container's DNS queries to `cnm-resolver` without NAT, which would make the container's
+//! network namespace track all its connections.
+//!
+//! One rule rewrites a query's destination from port 53 of the DNS server's address (`address`) to the resolver's
+//! socket (`socket`). Another rule rewrites the response's source back.
 //!
 //! A query is rewritten before all other chains, and a response after the output and postrouting chains. So a firewall
 //! in the container sees the same packets as with NAT, and tracks them as one connection.

@@ -1,8 +1,12 @@
 //! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
 //!
 //! An *intent* is a plugin's request, such as "masquerade this subnet". *Accept rules* are rules that cnm adds to other
-//! programs' firewalls, so that they forward the packets of containers. The *owners* of a shared chain are the networks
-//! and endpoints that need the chain.
+//! programs' firewalls, so that they forward the packets of containers. A *shared chain* has cnm's rules for one bridge
+//! or subnet, and its *owners* are the networks and endpoints that need the chain. A parameter `owner` is the
+//! attachment for which the plugin runs.
+//!
+//! `install` (for ADD) and `compare` (for CHECK) are in the parent module. A repair calls `compare` and then `install`
+//! on the same `HostFirewall`, whose `has_…` fields pass the findings from one step to the next.
 
 use firewall_settings::FirewallSettings;
 use model::errno::{EAFNOSUPPORT, EINVAL, ENOENT, EOPNOTSUPP};
@@ -43,8 +47,8 @@ pub struct HostFirewall {
     pub(crate) has_differences: bool,
     /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
     pub(crate) has_met_loaded_rules: bool,
-    /// Whether `install` has registered a network or endpoint as a new owner of a shared chain. The configuration may
-    /// then have changed, so `install` searches for chains of the earlier configuration.
+    /// Whether `install` has given a network or endpoint a chain that it did not use before. The network's
+    /// configuration may then have changed, so `install` searches for chains of the earlier configuration.
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the network's existing rules were created with another value of
     /// `acceptPublishedPorts`.
@@ -152,7 +156,8 @@ impl HostFirewall {
         self.has_modules.clone().unwrap_or(Ok(()))
     }
 
-    /// Creates the objects of cnm's tables that `intents` need, then the accept rules of iptables.
+    /// Creates the chains and set elements that a plugin's requests (`intents`) need in cnm's tables, and the accept
+    /// rules in other programs' firewalls.
     pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = Required::of(owner, intents);
         // The rule that drops router advertisements is optional, so it must not make a kernel without nf_tables fail.
@@ -213,7 +218,8 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns the conflicts with existing shared chains that would make [`HostFirewall::install_nftables`] fail.
+    /// Returns the conflicts that would make [`HostFirewall::install_nftables`] fail, for example another network's
+    /// chain that masquerades an overlapping subnet on the same bridge.
     pub(super) fn find_nftables_conflicts(
         &mut self,
         owner: &Owner,
@@ -248,7 +254,8 @@ impl HostFirewall {
         self.note(installed);
     }
 
-    /// Remembers whether `ruleset::install` has met new chain owners, or owners from a saved ruleset.
+    /// Remembers two signs that stale chains may exist: `ruleset::install` has given a network or endpoint a chain that
+    /// it did not use before, or has found entries from a restored ruleset.
     pub(crate) const fn note(&mut self, installed: Installed) {
         self.has_new_owners |= installed.has_new_owners;
         self.has_met_loaded_rules |= installed.had_loaded_owners;
@@ -263,7 +270,8 @@ impl HostFirewall {
         self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, accepts)?)))
     }
 
-    /// Compares the objects of cnm's tables and the accept rules of iptables.
+    /// Returns a message for each chain, set element or accept rule that a plugin's requests (`intents`) need, but that
+    /// is missing or different in the kernel.
     pub(crate) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let required = Required::of(owner, intents);
         if required.is_empty() {
@@ -282,7 +290,7 @@ impl HostFirewall {
     }
 }
 
-/// Replaces the message of an error by the name of the missing kernel feature, if one has caused the error.
+/// If a missing kernel feature has caused `error`, returns an error that names this feature. Otherwise returns `error`.
 pub(crate) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
     const LABELS: &str =
         "the rules of published ports need CONFIG_NF_CONNTRACK_LABELS; use the iptables backend on this kernel";

@@ -1,4 +1,7 @@
 //! The functions by which `overlay-agent` manages ingress ports: ports that all hosts of an overlay publish.
+//!
+//! As in Docker's routing mesh, a client may connect to such a port on any host. That host forwards the connection to
+//! one of the containers that publish the port, which may run on another host.
 
 use model::{Family, KernelError, Protocol, Publication};
 

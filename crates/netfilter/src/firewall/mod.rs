@@ -73,8 +73,8 @@ impl Firewall for HostFirewall {
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Fail on an invalid settings file only now, after the other rules are installed. So a repair still
-            // restores the rules that isolate networks.
+            // Report an invalid `cnm-firewall.json` only after `install_intents`. The rules that isolate networks do
+            // not depend on that file, and a repair must restore them in any case.
             FirewallSettings::read()?;
         }
 
@@ -104,7 +104,8 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // CHECK accepts the incomplete rules of 0.1.0-alpha and 0.1.0-beta, until an ADD or REPAIR completes them.
+        // An earlier release, such as 0.1.0-alpha or 0.1.0-beta, may have created fewer rules for the network. CHECK
+        // reports no difference until an ADD or REPAIR has completed these rules.
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
@@ -260,7 +261,8 @@ impl HostFirewall {
     }
 }
 
-/// Collects the addresses of the masquerading intents whose backend `select` accepts.
+/// Collects the addresses from the plugin's masquerading requests. Skips a request if `select` returns false for its
+/// backend.
 fn masqueraded(intents: &[Intent], select: impl Fn(Backend) -> bool) -> Masqueraded {
     let mut masqueraded = Masqueraded::default();
     for intent in intents {

@@ -2,6 +2,12 @@
 //!
 //! An owner is the network, endpoint, container or subnet for which a rule was created. A rule is stale if its owner
 //! does not exist any more, or if the owner's configuration has changed.
+//!
+//! Stale rules appear, for example, when a host restores a saved ruleset at boot. The caller decides which of the
+//! listed owners are gone.
+//!
+//! Accept rules are cnm's rules in other programs' firewalls. For each subnet with such rules, `inet cnm` has an empty
+//! chain as a record. Accept rules whose record is missing are called unrecorded.
 
 use std::collections::HashSet;
 
@@ -55,7 +61,8 @@ impl HostFirewall {
         Ok(rule_owners)
     }
 
-    /// Deletes all rules of the given owners. Implements [`Firewall::remove_rule_owners`].
+    /// Deletes all rules of the given networks, endpoints, containers and subnets. Implements
+    /// [`Firewall::remove_rule_owners`].
     pub(super) fn delete_owners(&mut self, rule_owners: &[RuleOwnerId]) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut errors = Errors::default();
@@ -161,8 +168,8 @@ fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), Ker
     })
 }
 
-/// Deletes all ingress ports if the host has no overlay with ingress. Normally `overlay-agent` deletes them, but it may
-/// have stopped.
+/// Deletes the routing mesh's ports if the host has no overlay with `"ingress": true`. Normally `overlay-agent` deletes
+/// them, but it may have stopped.
 fn delete_ingress_ports_without_overlay(nft: &mut Nft) -> Result<(), KernelError> {
     if ingress::has_overlay(nft)? {
         return Ok(());

@@ -3,6 +3,9 @@
 //!
 //! An intent is a plugin's request to the firewall. Accept rules let the containers' packets through other programs'
 //! firewalls. A record is an empty chain in `inet cnm` whose name says which accept rules a subnet needs.
+//!
+//! The plugin's backends are nftables, iptables and firewalld. A `Forwarding` is its request for one attachment, and
+//! `owner` identifies that attachment. An `OwnerTag` is the hashed form of `owner` in the comments of rules.
 
 use std::collections::HashSet;
 
@@ -29,8 +32,10 @@ pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwardin
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Returns the `firewall` plugin's requests that select the iptables backend. The nftables and firewalld backends need
-/// no separate handling, because [`Required`] lists all their objects.
+/// Returns the `firewall` plugin's requests that select the iptables backend.
+///
+/// `install_nftables` handles the requests for nftables and firewalld, because [`Required`] lists all their chains and
+/// set elements.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
@@ -119,8 +124,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
-                // Other programs' nftables tables and firewalld can still drop the packets. So create the records and
-                // the accept rules for these firewalls, too.
+                // Other programs' nftables tables and firewalld can still drop the packets. So create accept rules for
+                // these firewalls, too, and the empty chains in `inet cnm` that record these rules.
                 let required = Required::beside_iptables(owner, forwarding);
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let accepts = required.accepts();
@@ -181,9 +186,11 @@ impl HostFirewall {
         Ok(true)
     }
 
-    /// Deletes an endpoint's forwarding rules from every backend, and the reference plugin's rules for the `known`
-    /// addresses. Shared rules stay until the network's last endpoint is deleted. `known` holds the attachment's
-    /// intents, and is empty if DEL does not know them.
+    /// Deletes an endpoint's forwarding rules from every backend. Rules for the whole network stay until its last
+    /// endpoint is deleted.
+    ///
+    /// `known` holds the requests that ADD has made for the endpoint, and is empty if DEL cannot reconstruct them. The
+    /// reference plugin's rules are found by the addresses in these requests.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
         let known = self.with_backends(known);

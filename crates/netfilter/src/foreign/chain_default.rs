@@ -1,12 +1,16 @@
-//! Finds the default of another program's chain: what happens to the packets that no explicit rule matches. The default
-//! is the first rule that drops or rejects every packet, or else the chain's policy. It includes the logging rules
-//! right before that point.
+//! Finds the position in another program's forward chain at which cnm inserts the rules that accept the containers'
+//! packets.
 //!
-//! cnm's accept rules override only the default. The explicit rules before it, such as bans, still decide first.
+//! That position is the start of the chain's *default*: what happens to the packets that no explicit rule matches. The
+//! default is the first rule that drops or rejects every packet, or else the chain's policy. It includes the logging
+//! rules right before that point.
+//!
+//! cnm's accept rules override only the default. The explicit rules before it, such as bans, still decide first. For
+//! example, in a chain with the three rules `ip saddr 192.0.2.1 drop`, `log` and `reject`, cnm's rules go before `log`.
 
 use model::{Family, KernelError};
 
-/// What a rule does to packets, in just enough detail to find the default of its chain.
+/// What a rule does to packets, in just enough detail to find its chain's catch-all drop rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// The rule accepts packets. The order among accept rules does not matter.
@@ -30,7 +34,7 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
-    /// Whether the rule counts as part of the default if no explicit rule follows it.
+    /// Whether the rule can be part of a chain's catch-all ending, like a `log` right before the final `drop`.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -56,7 +60,8 @@ pub(crate) struct ChainDefault {
 }
 
 impl ChainDefault {
-    /// Finds the default for the packets of a family, in the chain whose rules have these `effects`.
+    /// Finds out where a chain's explicit rules end, and whether the remaining packets of `family` are refused.
+    /// `effects` describes the chain's rules, and `list` reads the chains to which they jump.
     pub(crate) fn find(
         family: Family,
         has_policy_drop: bool,
@@ -97,7 +102,8 @@ fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
     match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
         Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
-        // The chain only logs, or rejects single protocols. `Log` lets the jump count as part of the default.
+        // The chain only logs, or rejects single protocols. Treat the jump like a logging rule, so that it can be part
+        // of the calling chain's catch-all ending.
         None if !effects.is_empty() => Effect::Log,
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,

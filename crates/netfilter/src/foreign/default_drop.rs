@@ -1,4 +1,7 @@
 //! Reports on the chains of other programs that drop forwarded packets by default.
+//!
+//! Such a chain has the policy `drop`, or a rule that refuses every packet. It blocks published ports unless a rule
+//! accepts their connections. `cnm status` and `cnm upgrade` use this list to show where cnm has added such rules.
 
 use ipnet::IpNet;
 use model::{Family, KernelError};
@@ -26,7 +29,8 @@ pub struct DefaultDropChain {
 }
 
 impl HostFirewall {
-    /// Lists the forward chains that drop by default, except firewalld's chains and the tables that cnm leaves alone.
+    /// Lists the forward chains that drop by default. Omits firewalld's chains, and the nftables tables to which cnm
+    /// adds no rules: `forbiddenTables`, and the kill switches of VPNs.
     pub fn default_drop_chains(&mut self) -> Result<Vec<DefaultDropChain>, KernelError> {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
         for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {

@@ -80,7 +80,7 @@ pub(crate) struct ZoneMembers {
     pub(crate) network: String,
     pub(crate) zone: String,
     /// The handle of firewalld's nftables table, or 0 without that table. A reload changes the handle, which tells cnm
-    /// to add the members again.
+    /// to add the subnets and interfaces again.
     pub(crate) handle: u64,
     pub(crate) members: Vec<Member>,
 }
@@ -90,8 +90,8 @@ fn has_code(error: &KernelError, codes: &[&str]) -> bool {
     codes.iter().any(|code| error.message.contains(code))
 }
 
-/// Adds a member to a zone. Succeeds if the member is already in this zone, or if the administrator has put it into
-/// another zone.
+/// Adds a subnet or interface to a zone. Succeeds if it is already in this zone, or if the administrator has put it
+/// into another zone.
 pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
     match member.call("add", Some(zone)) {
         Err(error) if !has_code(&error, &["ZONE_ALREADY_SET", "ZONE_CONFLICT"]) => {
@@ -101,8 +101,8 @@ pub(crate) fn add(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Removes a member from a zone, or from any zone if `zone` is empty. Succeeds if the member is not in the zone, or if
-/// the zone was deleted.
+/// Removes a subnet or interface from a zone, or from any zone if `zone` is empty. Succeeds if it is not in the zone,
+/// or if the zone was deleted.
 pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     match member.call("remove", Some(zone)) {
         Err(error) if !has_code(&error, &["UNKNOWN_SOURCE", "UNKNOWN_INTERFACE", "ZONE_CONFLICT", "INVALID_ZONE"]) => {
@@ -112,7 +112,8 @@ pub(crate) fn remove(zone: &str, member: &Member) -> Result<(), KernelError> {
     }
 }
 
-/// Returns a message for each member that is in no zone at all.
+/// Returns a message for each subnet or interface that is in no zone at all. Another zone than `zone` is no fault,
+/// because the administrator may have chosen it.
 pub(crate) fn compare(zone: &str, members: &[Member]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for member in members {

@@ -1,6 +1,9 @@
 //! Rules that accept forwarded packets in the firewall chains of other programs, and the names that identify them.
 //!
-//! The [parent module](super) shows where these rules are on the path of a packet.
+//! A firewall that drops forwarded packets by default would cut off the containers. So cnm adds *accept rules* to it
+//! for each subnet: for outgoing packets, for their responses, and for new inbound connections. `ForwardAccept`
+//! describes these rules for both iptables and nftables. The [parent module](super) shows where these rules are on the
+//! path of a packet.
 
 use ipnet::IpNet;
 use model::{Family, Intent, OwnerTag};

@@ -1,11 +1,12 @@
-//! The accept rules of subnets ([`ForwardAccept`]) in both variants of iptables.
+//! Creates, compares and deletes the rules that let a container subnet's packets through the iptables chain `FORWARD`
+//! ([`ForwardAccept`]), in both `iptables-nft` and `iptables-legacy`.
 //!
 //! Packets from a subnet and their responses are accepted at the beginning of `FORWARD`, as by the reference plugin.
 //! The rules for new connections to the subnet are in `iptables_inbound`.
 //!
-//! Each subnet has a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps. The exception is a subnet without
-//! `precedes_host_rules`: all its rules are in `iptables_inbound`. The parameter `admin` is the name of the
-//! administrator's chain, by default `CNI-ADMIN`.
+//! Each subnet has a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps. The exception is a subnet whose packets must
+//! pass the host's own rules first (`precedes_host_rules` is false): all its rules are in `iptables_inbound`. The
+//! parameter `admin` is the name of the administrator's chain, by default `CNI-ADMIN`.
 
 use model::{Family, KernelError};
 
@@ -126,7 +127,8 @@ fn find_differences(
         let problem = match uses {
             0 => "is missing",
             1..USES => "has lost rules",
-            // A higher count may come from a rule by which versions before 0.3.0 accept new connections in this chain.
+            // The chain has more rules or jumps than expected if `uses` exceeds `USES`. That is a fault only if it
+            // still has the rule by which versions before 0.3.0 accept new connections.
             _ if uses == USES || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };

@@ -1,7 +1,9 @@
-//! The iptables rules that accept new connections to subnets. The reference plugin has no such rules.
+//! The iptables rules that accept new connections to container subnets, for example to a published port. The reference
+//! `firewall` plugin has no such rules.
 //!
-//! These rules exist only if the [default](crate::foreign::chain_default) of `FORWARD` drops packets, and come right
-//! before that default:
+//! The [default](crate::foreign::chain_default) of `FORWARD` is its first rule that refuses every packet, or else its
+//! policy. cnm's rules exist only if the default drops packets. They come right before the default, so that the host's
+//! explicit rules, such as bans, decide first:
 //!
 //! ```text
 //! -A FORWARD -m comment --comment "cnm connections to containers" -j CNM-INBOUND
@@ -9,7 +11,8 @@
 //! -A CNM-IN-5b1f0c2a7d9e4c36 -d 10.1.2.0/24 -o cni0 -m conntrack --ctstate DNAT -j ACCEPT
 //! ```
 //!
-//! To close the published ports of a subnet, its chain is flushed.
+//! cnm leaves a subnet's published ports to the host's firewall if `acceptPublishedPorts` is false, or if that key is
+//! unset and ufw is active. It then flushes the subnet's `CNM-IN-…` chain.
 
 use firewall_settings::FirewallSettings;
 use ipnet::IpNet;
@@ -171,7 +174,8 @@ impl Forward {
         })
     }
 
-    /// Returns the jump from `FORWARD` to [`INBOUND`], placed right before the default of `FORWARD`.
+    /// Returns the jump from `FORWARD` to [`INBOUND`], placed after the explicit rules of `FORWARD`, and before its
+    /// catch-all rule or policy.
     fn jump_to_inbound(&self) -> RequiredRule {
         let jump = format!("{} -j {INBOUND}", comment("cnm connections to containers"));
         RequiredRule { place: Place::After(self.default.start), ..RequiredRule::last(FILTER, FORWARD, &jump) }

@@ -1,7 +1,8 @@
 //! Lets the packets of containers through other programs' firewalls: iptables, other nftables tables, and firewalld.
 //!
 //! A forwarded packet passes every base chain of the forward hook, and each one can drop it. So an `accept` in cnm's
-//! table is not enough. cnm adds accept rules to the other chains, right before their [default](chain_default).
+//! table is not enough. cnm adds accept rules to the other chains, right before their [default](chain_default): the
+//! catch-all drop rule, or the policy.
 //!
 //! For example, a client connects to the published port 8080 of container 10.1.2.3 on the bridge `cni0`. ADD has
 //! created the empty chain `accept-cni0-10.1.2.0/24` in `inet cnm`, which [records] that the subnet needs accept rules.
@@ -17,8 +18,9 @@
 //!    - `CNM-INBOUND` calls `CNM-IN-<hash>`, which accepts it by `--ctstate DNAT` ([`iptables_inbound`]). This rule is
 //!      omitted if `acceptPublishedPorts` is false, or if the key is unset and ufw is active.
 //!    - The default, for example the policy `DROP`, applies to the rest.
-//! 4. Any other nftables chain that drops by default has the three accept rules after its explicit rules
-//!    ([`other_tables`]), unless its table is a VPN's kill switch or is listed in `forbiddenTables`.
+//! 4. Any other nftables chain that drops by default has cnm's three accept rules (outgoing packets, responses,
+//!    published ports) after its explicit rules ([`other_tables`]), unless its table is a VPN's kill switch or is
+//!    listed in `forbiddenTables`.
 //! 5. firewalld gets no rules. cnm adds the subnet to a zone instead, `trusted` by default ([`zones`]).
 //!
 //! [`backends`] runs ADD, CHECK and DEL of the plugin `firewall`. [`default_drop`] reports the chains that drop by

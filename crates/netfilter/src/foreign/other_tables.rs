@@ -3,6 +3,10 @@
 //!
 //! A chain's *default* is its first rule that refuses every packet, or else its policy. cnm's rules belong just before
 //! the default, so that the host's explicit rules decide first.
+//!
+//! The accept rules let a container subnet's packets through (see `rules`). cnm keeps them out of a table that also
+//! drops the host's own outgoing packets by default. Such a table is probably a VPN's *kill switch*, which containers
+//! must not bypass. `allowedTables` and `forbiddenTables` in `cnm-firewall.json` override this guess.
 
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
@@ -50,8 +54,10 @@ impl ForwardChain {
         read_chain(nft, self.table, &self.name, family, self.has_policy_drop)
     }
 
-    /// Whether cnm must keep its rules out of the chain's table. `allowedTables` and `forbiddenTables` decide first; an
-    /// unlisted table is left alone if it is a kill switch. Always false for iptables and firewalld.
+    /// Whether cnm must keep its rules out of the chain's table.
+    ///
+    /// `allowedTables` and `forbiddenTables` decide first; an unlisted table is left alone if it looks like a VPN's
+    /// kill switch. Always false for iptables and firewalld.
     pub(crate) fn is_untouched(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         if !self.takes_rules() {
             return Ok(false);
@@ -167,7 +173,8 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<St
     plan(nft, accepts).map(|(differences, _)| differences)
 }
 
-/// Returns the steps that delete the accept rules. It does not read the host's settings, which may be invalid.
+/// Returns the steps that delete the accept rules. Does not read `cnm-firewall.json`, so that DEL works even if that
+/// file is invalid.
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {

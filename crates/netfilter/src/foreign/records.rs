@@ -1,4 +1,7 @@
-//! Records which subnets need accept rules in other programs' firewalls.
+//! Records which subnets need accept rules: the rules that let the containers' packets through other programs'
+//! firewalls.
+//!
+//! The records are kept in the kernel, so that DEL and GC find the rules without a configuration.
 //!
 //! A record is an empty chain in `inet cnm` whose name describes the rules, such as `accept-cni0-10.1.2.0/24`. Options
 //! follow as a suffix, such as `//outbound`. The record's owners are the networks or endpoints that need the rules.
@@ -104,8 +107,8 @@ pub(crate) fn with_settings_from_replies(
         // If chains for both values exist, `min` lets `false` win.
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // These rules are for the ingress address range, but the chain that stores `acceptPublishedPorts` is named
-            // after the network's own subnet. So find that chain by the interface name.
+            // These rules are for the routing mesh's alias addresses (240.0.0.0/4 for IPv4), but the chain that stores
+            // `acceptPublishedPorts` is named after the network's own subnet. So find that chain by the interface name.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
             of_network = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -144,8 +147,8 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
 
-/// Returns the record for a container's address. The record covers the whole subnet if the network's endpoints share
-/// their accept rules, and otherwise only the address.
+/// Returns the empty chain that records the accept rules for a container's address. The rules cover the whole subnet if
+/// the network's endpoints share their accept rules, and otherwise only the address.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
     let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED } else { OUTBOUND });

@@ -1,8 +1,8 @@
 //! Keeps the subnets of networks in a firewalld zone. Otherwise firewalld would drop their forwarded packets.
 //!
 //! A call to firewalld takes longer than the rest of an ADD, so cnm calls it once per subnet, and again after a reload
-//! of firewalld. A call can take many seconds, so it never runs under the host lock. Each zone member has its own lock
-//! instead.
+//! of firewalld. A call can take many seconds, so it never runs under the host lock, for which other plugin calls would
+//! have to wait. Each subnet or interface has its own lock instead.
 //!
 //! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` (`ZONED`) has an element for
 //! each member that cnm has added. Removal takes two steps, so that it survives SIGKILL. First, the transaction that
@@ -53,10 +53,11 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
     zones.next_back().unwrap_or((ZONE, false))
 }
 
-/// Returns the zone members for accept rules: their subnets, and the bridges of overlays with `ingress`.
+/// Returns what must be in the firewalld zone: the subnets of `accepts`, and the bridges of overlays with `ingress`.
 ///
-/// Ingress packets from another host keep the client's source address. With `bridge-nf-call-iptables`, firewalld sees
-/// them crossing the bridge, and can assign them to the zone only by the interface.
+/// Packets that another host of the routing mesh forwards keep the client's source address. With
+/// `bridge-nf-call-iptables`, firewalld sees them crossing the bridge, and can assign them to the zone only by the
+/// interface.
 fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
@@ -117,7 +118,8 @@ impl HostFirewall {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
-                // Look again: the previous holder of the lock may have added the member.
+                // Look again: another process may have added the subnet or interface while this process waited for the
+                // lock.
                 if has_left_zone || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
                     add_member(nft, &network, member, element)?;
                 }
@@ -238,7 +240,8 @@ fn leaving_element(element: &Element, network: &str, member: &Member) -> Element
     Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
 }
 
-/// The parsed comment of a [`leaving_element`]: which network must remove which member from which zone.
+/// The parsed comment of a [`leaving_element`]: which network must remove which subnet or interface from which
+/// firewalld zone.
 struct Leaving<'a> {
     network_hash: &'a str,
     member: Member,

@@ -1,4 +1,7 @@
-//! Changes of the rules, and their text for `iptables-restore`.
+//! Describes planned changes of iptables rules, such as "append this rule", and writes them as a script for
+//! `iptables-restore`.
+//!
+//! The module `nf_tables_variant` can translate the same changes to netlink messages instead.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
 //! The iptables backend of the plugin `firewall`, with the same rules as the reference plugin.
 //!
+//! For each container address, two rules in the chain `CNI-FORWARD` accept its outgoing packets and their responses.
+//!
 //! The reference plugin's rules do not say which attachment they belong to. So cnm adds the chain `CNM-FORWARD`, which
 //! no packet passes. It has one rule (a record) per address, whose comment identifies the attachment (the owner). DEL
 //! and GC read the addresses from the records, and then find the other rules by address.
@@ -50,7 +52,7 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
     ]
 }
 
-/// Returns the addresses in `CNM-FORWARD`, each with its owner's [comment](Owner::comment).
+/// Returns the addresses in `CNM-FORWARD`, each with the [comment](Owner::comment) that identifies its attachment.
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
     let records = tables.rules(FILTER, OWNERS, &|_| true)?;
     Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
@@ -63,7 +65,7 @@ enum OutdatedRules {
     Skip,
 }
 
-/// The IPv4 or the IPv6 part of an attachment's forwarding intent.
+/// The IPv4 or the IPv6 part of what the plugin `firewall` requests for an attachment.
 #[derive(Debug, Clone, Copy)]
 struct FamilyForwarding<'a> {
     forwarding: &'a Forwarding,
@@ -159,7 +161,8 @@ impl FamilyForwarding<'_> {
             }
         }
 
-        // Only an attachment that already has a record can have rules from an older version.
+        // Only an attachment that `CNM-FORWARD` already lists can have rules from an older cnm. A new attachment skips
+        // the slow search for such rules.
         let outdated = if is_known { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.correct_inbound(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
@@ -209,7 +212,7 @@ fn delete(
         .partition(|listed| accepts.contains(&listed.rule.without_comments()));
 
     // cnm does not know on which bridge the reference plugin's attachments are, because CNM-FORWARD does not list them.
-    // They could need any bridge's `ingressPolicy` rules, so keep all these rules while one of them exists.
+    // They could need any bridge's `ingressPolicy` rules, so keep all these rules while such an attachment exists.
     let has_unknown = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
@@ -252,7 +255,7 @@ fn unused_policies(
     Ok(rules)
 }
 
-/// Splits a forwarding intent by address family, and omits a family without addresses.
+/// Splits the `firewall` plugin's request by address family, and omits a family without addresses.
 fn families(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
     let families = Family::BOTH.into_iter().map(|family| FamilyForwarding { forwarding, family });
     families.filter(|attachment| attachment.addresses().next().is_some())

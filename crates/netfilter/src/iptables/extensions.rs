@@ -93,16 +93,17 @@ impl Match {
             Self::DestinationPorts(ports) => {
                 let count = u8::try_from(ports.len()).ok().filter(|count| (1..=15).contains(count))?;
                 let ports: Vec<u8> = ports.iter().flat_map(|port| port.to_ne_bytes()).collect();
-                // `XT_MULTIPORT_DESTINATION`.
+                // The fields are the mode (1 is `XT_MULTIPORT_DESTINATION`), the number of ports, and the ports.
                 Extension::new("multiport", 1, 48, &[(0, &[1, count]), (2, &ports)])
             }
             Self::Mark(value, mask) => {
                 Extension::new("mark", 1, 16, &[(0, &value.to_ne_bytes()), (4, &mask.to_ne_bytes())])
             }
-            // The bit `RTN_LOCAL` of the destination's type.
+            // `--dst-type LOCAL`: the field `dest` of `struct xt_addrtype_info_v1` is `1 << RTN_LOCAL`.
             Self::LocalDestination => Extension::new("addrtype", 1, 8, &[(2, &4u16.to_ne_bytes())]),
             Self::DestinationRange(first, last) => {
-                // The first and last source, the first and last destination, and `IPRANGE_DST`.
+                // `struct xt_iprange_mtinfo` has the source range (unused here), the first and last destination
+                // address, and the flags (2 is `IPRANGE_DST`).
                 Extension::new("iprange", 1, 72, &[(32, &first.octets()), (48, &last.octets()), (64, &[2])])
             }
             Self::Established => connection_state(ESTABLISHED),
@@ -149,7 +150,8 @@ impl Target {
             // An empty NAT range. The IPv4 structure begins with the number of ranges.
             Self::Masquerade if family.is_v6() => Extension::new("MASQUERADE", 0, 40, &[]),
             Self::Masquerade => Extension::new("MASQUERADE", 0, 24, &[(0, &1u32.to_ne_bytes())]),
-            // `NF_NAT_RANGE_MAP_IPS`, the first and last address.
+            // The fields are the number of NAT ranges (IPv4 only), the flag `NF_NAT_RANGE_MAP_IPS`, and the range's
+            // first and last address.
             Self::Snat(source @ IpAddr::V4(_)) => {
                 let one = 1u32.to_ne_bytes();
                 let address = octets(*source);
@@ -162,8 +164,8 @@ impl Target {
             Self::Dnat(destination) => {
                 let address = octets(destination.ip());
                 let port = destination.port().to_be_bytes();
-                // `NF_NAT_RANGE_MAP_IPS` and `NF_NAT_RANGE_PROTO_SPECIFIED`, the first and last address, the first and
-                // last port.
+                // The fields of `struct nf_nat_range2` are the flags (`NF_NAT_RANGE_MAP_IPS` and
+                // `NF_NAT_RANGE_PROTO_SPECIFIED`), the first and last address, and the first and last port.
                 let flags = 3u32.to_ne_bytes();
                 let values: [(usize, &[u8]); 5] =
                     [(0, &flags), (4, &address), (20, &address), (36, &port), (38, &port)];

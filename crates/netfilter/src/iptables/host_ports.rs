@@ -6,9 +6,15 @@
 //! -A CNI-DN-6fa0… -p tcp -m tcp --dport 8080 -j DNAT --to-destination 10.1.2.3:80
 //! ```
 //!
-//! cnm adds three things. It drops packets from other hosts that have a loopback address. It does not redirect loopback
-//! addresses other than 127.0.0.1. And if a container publishes a port on two networks, clients in each network reach
-//! its address in that network, while outside clients reach the first network with a default route.
+//! The first rule is called the container's *jump*. The second marks connections from the container's own subnet for
+//! masquerading (hairpin NAT). `owner` is the attachment whose ports are published.
+//!
+//! cnm differs from the reference plugin in three ways:
+//!
+//! - It drops packets from outside whose source or destination is a loopback address.
+//! - It does not redirect loopback addresses other than 127.0.0.1.
+//! - If a container publishes a port on two networks, clients in each network reach the container's address in that
+//!   network. Outside clients reach it through the first network that gives it a default route.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -213,8 +219,8 @@ impl<'a> Planner<'a> {
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
-            // Move the other networks' `-i <interface>` jumps back to the top, so that the new jump does not take their
-            // clients.
+            // The new jump matches all clients. Move the `-i <interface>` jumps of the container's other networks back
+            // above it, so that clients in those networks still reach the container's address in their own network.
             let from_device = other_networks.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
@@ -326,9 +332,10 @@ struct OtherNetworks {
     redirections: Vec<Redirection>,
     /// Whether one of the other networks gives the container a default route.
     have_default_route: bool,
-    /// Whether another container has one of the ports. New jumps must then come after that container's jump.
+    /// Whether another container has one of the ports. That container must keep the port, so new rules in
+    /// `CNI-HOSTPORT-DNAT` must come after its rule.
     is_taken: bool,
-    /// The other networks' jumps that match on an input interface.
+    /// The other networks' rules in `CNI-HOSTPORT-DNAT` that have `-i <interface>`.
     from_devices: Vec<ListedRule>,
 }
 

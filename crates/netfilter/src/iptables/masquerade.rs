@@ -36,7 +36,8 @@ fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec
     let chain = owner.masquerade_chain();
     let comment = comment(&owner.iptables_comment());
     let subnets: BTreeSet<IpNet> = addresses.iter().map(IpNet::trunc).collect();
-    // The chain may have a MASQUERADE already, for another interface. The ACCEPTs must come before it.
+    // The ACCEPT rules exempt the container's own subnets from masquerading. Insert them at the top, because the chain
+    // may already have a MASQUERADE rule for another interface of the container.
     let accept = |subnet: &IpNet| RequiredRule::first(NAT, &chain, &format!("-d {subnet} {comment} -j ACCEPT"));
     let mut rules: Vec<RequiredRule> = subnets.iter().rev().map(accept).collect();
 

@@ -97,8 +97,10 @@ impl Program {
     }
 }
 
-/// Returns the variants that may hold rules of cnm or the reference plugins: `iptables-nft` for the families that are
-/// true in `nft` (IPv4, IPv6), and `iptables-legacy` where `table` exists.
+/// Returns the iptables variants that may hold rules of cnm or the reference plugins:
+///
+/// - `iptables-nft`, if the caller says so in `nft`, which has one flag for IPv4 and one for IPv6.
+/// - `iptables-legacy`, for each family in which it has `table`.
 pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {

@@ -1,4 +1,7 @@
-//! Deletes the shared chains in the iptables table `filter` when no network uses them.
+//! Deletes the iptables chains `CNI-FORWARD` and `CNI-ADMIN` when cnm is uninstalled.
+//!
+//! All networks share these chains, so DEL leaves them in place. Uninstalling keeps them, too, if they still have rules
+//! for a container, or rules of the administrator.
 
 use model::{Family, KernelError};
 

@@ -1,4 +1,8 @@
-//! Errors that name the network or endpoint that already holds a required set element.
+//! Builds the errors for an ADD that needs a key in one of cnm's nftables sets or maps, when the key is already taken.
+//!
+//! For example, two networks on one bridge have different values of `internal`, but a map can send the bridge's packets
+//! to only one chain. The errors name the other network or endpoint (the owner), which is read from the comments of set
+//! elements.
 
 use model::KernelError;
 use model::errno::EEXIST;
@@ -42,7 +46,7 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     Ok(KernelError::new(format!("{what} by chain {name}"), EEXIST, message))
 }
 
-/// Returns the error for an element that has the key of `wanted`, but belongs to another owner.
+/// Returns the error for an element that has the key of `wanted`, but belongs to another network or endpoint.
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(

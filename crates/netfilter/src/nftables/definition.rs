@@ -21,13 +21,16 @@ use crate::wire::{DataType, Element, Hook, Key, Reply, Rule, Selector, Set, Step
 pub(crate) const INET: Table = Table { family: TableFamily::Inet, name: "cnm" };
 /// cnm's table for bridged frames.
 pub(crate) const BRIDGE: Table = Table { family: TableFamily::Bridge, name: "cnm" };
-/// The layout version. Each table stores it as the name of an empty chain, because a table's comment cannot be changed.
+/// The version of the layout: the chains, sets and rules in cnm's tables. Each table stores it as the name of an empty
+/// chain, because a table's comment cannot be changed.
 ///
 /// Any change of a chain, a set or a rule needs a new number. Otherwise hosts with running containers keep the old
 /// rules. If the change affects what `overlay-agent` writes, also increase [`model::FIREWALL_LAYOUT`].
 pub(crate) const VERSION: &str = "layout-4";
-/// The version chains of earlier cnm releases that can still work with the current tables. The tables keep these empty
-/// chains: an old process that found its version chain missing would consider the tables outdated, and replace them.
+/// The layout versions of earlier cnm releases that can still work with the current tables.
+///
+/// The tables keep an empty chain for each of these versions: an old process that found its version chain missing would
+/// consider the tables outdated, and replace them.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment of both tables.
 pub(super) const COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
@@ -99,7 +102,8 @@ pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     counted.eq(chains.iter().map(|chain| Some(uses(chain))))
 }
 
-/// The sets of a feature, and the chains that look packets up in them.
+/// The part of a firewall feature, such as masquerading, that exists once per host: its sets, and the chains that look
+/// packets up in them.
 ///
 /// The first endpoint that needs a base creates it in one transaction. A base is never deleted, because deleting a base
 /// chain delays the next transaction by about 10 ms.
@@ -136,7 +140,7 @@ pub(crate) struct ChainKind {
     /// What the chain does, for errors. `{device}` stands for the interface.
     pub(crate) purpose: &'static str,
     /// The error message if one of the `elements` already jumps to another chain. `{other}` stands for that chain, and
-    /// `{networks}` for its owners.
+    /// `{networks}` for the networks that use it.
     pub(crate) conflict: &'static str,
 }
 
@@ -150,8 +154,8 @@ pub(crate) enum Scope {
     AnySubnet,
 }
 
-/// A chain in `inet cnm` that networks share. Its name determines its rules and elements, so DEL needs no
-/// configuration.
+/// A chain in `inet cnm` for one interface or subnet, which several networks can share. Its name, such as
+/// `ipmasq-cni0-10.1.2.0/24`, determines its rules and elements, so DEL needs no configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedChain {
     pub(crate) kind: &'static ChainKind,
@@ -220,7 +224,7 @@ impl SharedChain {
         Element { verdict, ..Element::new(set, Key::default().ifname(&self.device)) }
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that makes a network an owner of the chain.
+    /// Returns the element of [`CHAIN_OWNERS`] that records that a network needs the chain.
     pub(crate) fn network_owner_element(&self, network: &str) -> Element {
         self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
@@ -232,8 +236,10 @@ impl SharedChain {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] for the owner with this 8-byte hash. The element gets the writer mark:
-    /// private user data that distinguishes it from an element that `nft -f` has restored.
+    /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with this 8-byte hash.
+    ///
+    /// The element gets the writer mark: private user data that distinguishes it from an element that `nft -f` has
+    /// restored.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());

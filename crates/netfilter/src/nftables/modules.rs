@@ -1,4 +1,8 @@
-//! The kernel modules that cnm's rules need. The kernel loads them on demand, but some devices do not have all of them.
+//! Checks that the kernel has the modules for cnm's nftables rules. The kernel loads modules on demand, but some
+//! kernels are built without them.
+//!
+//! For a missing module, the kernel reports only `ENOENT`. So the check sends a transaction in which each step needs
+//! one module, and sees which step fails. The transaction is never committed.
 
 use model::errno::ENOENT;
 use model::{Family, KernelError};

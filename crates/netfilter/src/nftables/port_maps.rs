@@ -1,5 +1,9 @@
 //! Published ports in table `inet cnm`: the maps that hold the ports, and the fixed rules that look packets up in them.
 //!
+//! For example, `-p 8080:80` becomes the element `tcp . 8080 : 10.1.2.3 . 80` in the map `ports4`. The module `ports`
+//! writes the elements. A *hairpin* connection comes from the container's own network. It is masqueraded, because the
+//! container would otherwise respond directly, and the host could not undo the DNAT.
+//!
 //! The cost per packet does not depend on the number of ports. The maps hold data instead of verdicts, because the
 //! kernel validates all elements of a verdict map whenever an element is added.
 //!
@@ -158,7 +162,8 @@ fn redirect(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
     };
     let mut rules = lookups.map(rule).to_vec();
-    // Exempt loopback addresses only before the last look-up, because a port's hostIP may be such an address.
+    // Loopback addresses like 127.0.0.53 are exempt from DNAT, unless a port names one as its hostIP. So insert the
+    // exemption after the look-ups for ports with a hostIP.
     rules.insert(3, keep_loopback(family));
     rules
 }
@@ -190,8 +195,9 @@ fn masquerade() -> Vec<Rule> {
 
         rules.push((redirected().lookup(&to, &maps(family).masqueraded), "masqAll"));
         rules.push((redirected().lookup(&from, hairpins), "from the container's own network"));
-        // A packet that is bridged after DNAT has no input interface here (index 0). The host's own packets have none
-        // either, so exclude local source addresses.
+        // With `bridge-nf-call-iptables`, a packet from a container on the same bridge is bridged after DNAT, and has
+        // no input interface in postrouting (index 0). The host's own packets have none either, so exclude local source
+        // addresses.
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
         rules.push((bridged.lookup(&to, hairpins), "the same with bridge-nf-call-iptables, which hides the interface"));
         if !family.is_v6() {

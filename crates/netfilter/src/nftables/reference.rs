@@ -7,8 +7,8 @@ use model::{KernelError, Owner, OwnerTag};
 
 use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
-/// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment names the
-/// owner.
+/// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment identifies
+/// the attachment.
 const MASQUERADE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };
 const MASQUERADE_CHAIN: &str = "masq_checks";
 /// The table of the reference `bridge` with `macspoofchk`.
@@ -32,8 +32,10 @@ fn delete_rules(
     Ok(rules.map(|ListedRule { chain, handle, .. }| Step::DeleteRule(table, chain, handle)).collect())
 }
 
-/// Commits deletions without checking the generation. That is safe, because the kernel never reuses a rule's handle. If
-/// the reference plugin deletes the same rules concurrently, the commit fails, and the runtime repeats DEL.
+/// Commits deletions even if the ruleset has changed since the rules were listed.
+///
+/// That is safe, because the kernel never reuses a rule's handle. If the reference plugin deletes the same rules
+/// concurrently, the commit fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     steps.chunks(256).try_for_each(|chunk| nft.commit(chunk))
 }
@@ -51,7 +53,8 @@ pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, Ker
 /// Deletes an attachment's masquerading and `macspoofchk` rules.
 pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     let id = format!("{}-{}", owner.container, owner.ifname);
-    // The first chain jumps to the second.
+    // The reference plugin has two `macspoofchk` chains per attachment. The first jumps to the second, so it must be
+    // deleted first.
     let chains = [format!("cni-br-iface-{id}"), format!("cni-br-iface-{id}-mac")];
     let [first, second] = chains.each_ref().map(|chain| Request::Chain(SPOOF_CHECK, chain));
     let exist: Vec<bool> =

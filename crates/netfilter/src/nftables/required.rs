@@ -62,10 +62,10 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &ingress::ADDRESSES,
 ];
 
-/// The sets whose elements belong to endpoints.
+/// The sets of `macspoofchk`, in which each element belongs to a single endpoint, not to a network.
 pub(crate) const ENDPOINT_SETS: [&Set; 2] = spoof_check::SETS;
 
-/// Returns the elements that belong to the endpoint.
+/// Returns the set elements that only this endpoint needs: the elements for `macspoofchk`, if `intents` requests it.
 pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     let elements = intents.iter().filter_map(|intent| match intent {
         Intent::SpoofCheck { port, mac } => Some(spoof_check::elements(owner, port, *mac)),
@@ -84,8 +84,8 @@ pub(crate) struct Required {
 }
 
 impl Required {
-    /// Returns the objects that `owner` needs for `intents`, except published ports and VXLAN senders, which have their
-    /// own modules.
+    /// Returns the objects that an attachment (`owner`) needs for a plugin's requests (`intents`). Omits published
+    /// ports and VXLAN senders, which have their own modules.
     pub(crate) fn of(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
@@ -198,7 +198,8 @@ impl Required {
         }
     }
 
-    /// Adds the chains for a gateway mode: a record for accept rules, and a chain that limits inbound connections.
+    /// Adds the chains for a gateway mode: an empty chain that records the subnet's accept rules in other programs'
+    /// firewalls, and a chain that limits inbound connections.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };

@@ -27,7 +27,8 @@ use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Tabl
 /// Selects set elements by their owner: the network or endpoint whose hashes (`OwnerTag`) begin the element's comment.
 pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
-/// The state of the required objects in the kernel, at one generation.
+/// Which of the required chains and set elements exist in the kernel. `generation` is the value of nf_tables'
+/// transaction counter when they were read.
 pub(super) struct Snapshot {
     pub(super) generation: u32,
     bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
@@ -218,8 +219,8 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // Report one conflict for each owner of the chain to which the existing element jumps. The caller can then
-        // ignore owners that do not exist any more.
+        // Report one conflict for each network or endpoint that uses the chain to which the existing element jumps. The
+        // caller can then ignore the networks and endpoints that do not exist any more.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
@@ -243,8 +244,9 @@ fn plan_element(
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
-        // COMPAT(0.2.0): that release's DEL leaves address ranges without a verdict in the set. Such ranges have no
-        // owner, so the ranges that overlap the new one can be deleted.
+        // COMPAT(0.2.0): that release's DEL leaves a subnet's address range behind in the sets `ipmasq_subnets4` and
+        // `ipmasq_subnets6`. Such a range names no network and leads to no chain, so delete the ranges that overlap the
+        // new one instead of reporting a conflict.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -258,7 +260,8 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // COMPAT(0.1.0-beta): compare the comment, too. ADD must replace a comment that marks the network as outdated.
+        // COMPAT(0.1.0-beta): compare the comment, too. The upgrade from that release notes in the comment that the
+        // network may lack rules. ADD creates these rules, so it must replace the comment.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
@@ -372,7 +375,7 @@ pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
     OwnerTag::read(&element.comment).is_some_and(|tag| select(&tag))
 }
 
-/// Deletes the given elements, if they still exist and belong to a selected owner.
+/// Deletes the given elements, if they still exist and `select` accepts the network or endpoint in their comment.
 fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
     for chunk in elements.chunks(MAX_STEPS) {
         let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
@@ -385,7 +388,8 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
     Ok(())
 }
 
-/// Removes the selected owners from their shared chains, and deletes each chain that has no owner left.
+/// Removes the selected networks or endpoints from the map `chain_users`, and deletes each chain that loses its last
+/// user.
 pub(crate) fn delete_owners(
     nft: &mut Nft,
     select: Select<'_>,
@@ -407,7 +411,8 @@ pub(crate) fn delete_owner_elements(
             let generation = nft.generation()?;
             let owners = nft.elements(&[&CHAIN_OWNERS])?.into_iter();
             let (mut leaving, mut staying): (Vec<_>, Vec<_>) = owners.partition(select);
-            // A transaction must fit into the socket's buffer, so leave the owners beyond `MAX_STEPS` to the next one.
+            // A transaction must fit into the socket's buffer, so delete at most `MAX_STEPS` elements, and leave the
+            // rest to the next transaction.
             is_complete = leaving.len() <= MAX_STEPS;
             staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
 

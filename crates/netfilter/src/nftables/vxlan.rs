@@ -1,7 +1,10 @@
 //! The chains and sets that accept an overlay's VXLAN packets only from the overlay's hosts.
 //!
-//! Each overlay has its own rule that matches its VNI. A single map look-up is impossible: nft(8) has no key type for a
-//! VNI, and versions before 1.0.6 abort on such a key.
+//! VXLAN has no authentication, so without these rules anyone who reaches the UDP port could send frames into the
+//! overlay. This module defines the rules, and `vxlan_senders` writes them to the kernel.
+//!
+//! Each overlay has its own rule that matches its port and VNI, and jumps to a chain like `vxlan-4789-42`. A single map
+//! look-up is impossible: nft(8) has no key type for a VNI, and versions before 1.0.6 abort on such a key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,8 +1,9 @@
 //! Creates and deletes the rules that filter an overlay's VXLAN packets ([`Intent::Vxlan`]), and maintains the sets of
 //! its senders: the hosts and interfaces from which these packets are accepted.
 //!
-//! An overlay may have too many senders for ADD to look up each one. So the comment of its element in [`OVERLAYS`]
-//! contains a hash of the senders. If the hash matches, ADD assumes that all their elements exist.
+//! An overlay may have too many senders for ADD to look up each one. So cnm stores a hash of the senders in the
+//! overlay's *registration*: its element in the set [`OVERLAYS`]. If the hash in that element's comment matches, ADD
+//! assumes that the sets have all senders.
 //!
 //! If a control plane finds the hosts ([`VxlanSenders::Dynamic`]), ADD creates the chain, and `overlay-agent` keeps the
 //! list of hosts ([`set_hosts`]).
@@ -58,7 +59,7 @@ impl RequiredOverlay {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// Returns the overlays in the given intents.
+    /// Returns the required elements for each `Intent::Vxlan` among a plugin's requests.
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -105,8 +106,10 @@ impl RequiredOverlay {
     }
 }
 
-/// Returns the comment for an overlay whose hosts come from a control plane. The hash in it identifies the control
-/// plane instead of the senders.
+/// Returns the comment for the `vxlan_overlays` element of an overlay whose hosts come from a control plane.
+///
+/// The comment normally has a hash of the allowed senders. ADD does not know these hosts, so it hashes the control
+/// plane's name instead.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, mark_of(control_plane))
 }

@@ -1,4 +1,8 @@
-//! The chain that implements a [`Filter`]. Its comments name the policies, and `cnm trace` reads them back.
+//! Builds the nftables chain for a [`Filter`]: what the Kubernetes NetworkPolicies allow a pod in one direction.
+//!
+//! The chain has one rule per address family for each `Permit` (a kind of connection that a policy allows), and refuses
+//! all other packets. The rules' comments name the policies. `cnm trace` reads these comments to show which policy has
+//! decided about a packet.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +23,10 @@ pub(super) fn chain_name(filter: &Filter, number: u32) -> String {
     format!("{}_{number}", filter.direction)
 }
 
-/// Returns the chain of a filter. An allowed packet returns from it, so that the other direction is checked, too.
+/// Returns the chain that enforces a pod's policies in one direction.
+///
+/// An allowed packet gets `return` instead of `accept`, because it must pass both the client's egress chain and the
+/// server's ingress chain.
 pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, ConditionSets>) -> Chain {
     let finish = |rule: Rule, verdict, comment: &str| {
         rule.verdict(verdict).comment(comment.get(..MAX_COMMENT).unwrap_or(comment))
@@ -35,7 +42,8 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
         }
     }
 
-    // Packets reach only the first of these rules. The others exist because one comment cannot name all policies.
+    // Add one refusing rule per policy, although packets reach only the first. `cnm trace` reads the policies' names
+    // from the rules' comments, and a single comment is too short for all names.
     let refuse = |comment: &str| finish(Rule::default(), Verdict::Jump(REFUSE.into()), comment);
     rules.extend(filter.policies.iter().map(|policy| refuse(&format!("{ISOLATED_BY}{policy}"))));
     if filter.policies.is_empty() {
@@ -49,7 +57,8 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
 pub struct Decision {
     /// The direction of the connection, as that pod sees it.
     pub direction: Direction,
-    /// The policies that isolate the pod. Empty if the pod is closed because it is not in the API.
+    /// The policies that isolate the pod. Empty if the pod's connections are refused because the Kubernetes API does
+    /// not list the pod, so that its labels are unknown.
     pub policies: Vec<String>,
     /// The policy's rule that has allowed the packet. `None` if the packet is refused.
     pub allowed_by: Option<String>,

@@ -1,4 +1,12 @@
-//! The parts of table `inet cnm-policy` that are the same for all policies.
+//! The base chains and maps of table `inet cnm-policy`, which enforces Kubernetes NetworkPolicies. These parts are the
+//! same for all policies.
+//!
+//! A pod is *isolated* if a policy selects it. Two maps lead from such a pod's host-side interface to the chains with
+//! its egress and ingress rules. The base chains do the following:
+//!
+//! - `prerouting` drops the packets of a pod that forges its source address.
+//! - `input` applies a pod's egress rules to its connections to the node.
+//! - `postrouting` applies the client's egress rules, then the server's ingress rules.
 
 use model::Family;
 use model::pod_policy::Direction;
@@ -12,11 +20,15 @@ pub(super) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-po
 /// The chain that counts and drops what no policy allows.
 pub(super) const REFUSE: &str = "refuse";
 
-/// The maps from the interface of an isolated pod to its filter's chain. Unlike an address, an interface name is known
-/// before the pod is connected, cannot be forged, and is not reused.
+/// Maps the host-side interface of a pod to the chain that enforces its NetworkPolicies, one map per direction.
+///
+/// Unlike an address, an interface name is known before the pod is connected, cannot be forged, and is not reused.
 static INGRESS: Set = Set { table: TABLE, ..map("ingress_filters", &[DataType::Ifname]) };
 static EGRESS: Set = Set { table: TABLE, ..map("egress_filters", &[DataType::Ifname]) };
-/// Has the interface of each isolated pod as both input and output, because a rule cannot compare these two.
+/// Recognises packets that a pod sends to itself, for example through a service.
+///
+/// A rule cannot test `iifname == oifname`, so this set has a pair like `veth1 . veth1` for each pod whose connections
+/// are filtered.
 static SAME_POD: Set = Set { table: TABLE, ..set("same_pod", &[DataType::Ifname; 2]) };
 /// The sets and maps whose keys are the interfaces of pods.
 pub(super) static LINK_SETS: [&Set; 3] = [&INGRESS, &EGRESS, &SAME_POD];
@@ -55,7 +67,8 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     }
     input.push(egress.clone());
 
-    // The node's own neighbour discovery also has the pod's interface as both input and output.
+    // Unlike `input`, `postrouting` needs no rule for IPv6 neighbour discovery. The node's discovery packets have the
+    // pod's interface as both input and output here, so the rule with `SAME_POD` accepts them.
     let postrouting = vec![
         established,
         accept(rule().lookup(&[Selector::IIFNAME, Selector::OIFNAME], &SAME_POD), "a pod always reaches itself"),
@@ -68,10 +81,10 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     [
         chain(REFUSE, None, refuse),
         chain("prerouting", Some(Hook::RAW), prerouting),
-        // IPVS takes the packets to services out of this hook at priority 99. They are checked in postrouting, where
-        // they have the server's address.
+        // Run after IPVS (kube-proxy), which takes packets for service addresses out of the input hook at priority 99.
+        // Such packets are checked in postrouting instead, where their destination is the server pod's address.
         chain("input", Some(Hook::filter(HookPoint::Input, 110)), input),
-        // Source NAT comes later, at priority 100, so the packets still have the client's address.
+        // Policies match the client's own address, so run before source NAT (priority 100) changes it.
         chain("postrouting", Some(Hook::filter(HookPoint::Postrouting, 90)), postrouting),
     ]
 }

@@ -1,8 +1,18 @@
 //! Maintains the table `inet cnm-policy`, which enforces Kubernetes NetworkPolicies on one node.
 //!
-//! A filter's chain is never edited. New chains and sets are first built where no packet reaches them. One transaction
-//! then makes the whole change, by switching the pods to these chains. What is unused afterwards is deleted last. A new
-//! process takes over the table of its predecessor in the same way, so the pods are filtered at every moment.
+//! The caller passes a `Ruleset`, which has two kinds of parts:
+//!
+//! - A `Filter` is what the policies allow a pod in one direction. It becomes a numbered chain, like `ingress_7`.
+//! - A `Condition` is one test in a filter, such as "the client is one of these pods". It becomes numbered sets, like
+//!   `peers4_3`.
+//!
+//! The pods must be filtered at every moment, so a filter's chain is never edited. It is replaced in three steps:
+//!
+//! 1. The new chains and sets are created. No packet reaches them yet.
+//! 2. One transaction switches the pods to the new chains.
+//! 3. The unused chains and sets are deleted.
+//!
+//! After a restart, the process replaces the chains of the previous process in the same way.
 
 mod filter;
 mod layout;
@@ -23,7 +33,8 @@ use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
 /// The name of the table.
 pub const NAME: &str = TABLE.name;
-/// How many steps of the preparation share a transaction. The limit bounds the memory for sets of many pods.
+/// The maximum number of netlink messages per transaction while `prepare` creates new sets and chains. The limit bounds
+/// the memory that a set with many pods needs.
 const STEPS_PER_PREPARATION: usize = 4096;
 
 /// The table `inet cnm-policy`, in the network namespace of the thread that opened it.
@@ -41,7 +52,7 @@ struct Written {
     /// The kernel's handle of the table. A table that was restored from a saved ruleset has another handle.
     table: Option<Reply>,
     sets: BTreeMap<Condition, ConditionSets>,
-    /// The number in the name of each filter's chain.
+    /// The number in the name of each filter's chain, such as 7 for `ingress_7`.
     chains: BTreeMap<Arc<Filter>, u32>,
 }
 
@@ -100,7 +111,8 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Gives each pod its filter in `ruleset`, in one transaction with `steps`.
+    /// Switches each pod to the chain that `ruleset` requires for it, then deletes the unused chains and sets. The
+    /// caller's `steps` are committed in the same transaction as the switch.
     fn replace_filters(
         &mut self,
         written: &mut Written,
@@ -124,8 +136,8 @@ impl PolicyTable {
         self.commit(&deletions)
     }
 
-    /// Creates the missing sets and chains of `ruleset`, with numbers that are not `taken`. Afterwards, `written` lists
-    /// exactly the objects of `ruleset`.
+    /// Creates the missing sets and chains of `ruleset`. Each name ends with a number that is not in `taken`.
+    /// Afterwards, `written` lists exactly the objects of `ruleset`.
     fn prepare(&mut self, written: &mut Written, ruleset: &Ruleset, taken: &BTreeSet<u32>) -> Result<(), KernelError> {
         let mut free_numbers = (1..).filter(|number| !taken.contains(number));
         let mut conditions = sets::conditions(ruleset);
@@ -210,7 +222,8 @@ impl PolicyTable {
         Ok(())
     }
 
-    /// Returns how many first packets of connections were refused since the whole table was last written.
+    /// Returns how many connection attempts (packets with `ct state new`) the policies have dropped. The counter
+    /// restarts when the whole table is rewritten.
     pub fn refused_count(&mut self) -> Result<u64, KernelError> {
         let counts = self.nft.list_rules(TABLE, Some(REFUSE), |rule| {
             let (_, counter) = expressions(rule).find(|(name, _)| name == b"counter\0")?;

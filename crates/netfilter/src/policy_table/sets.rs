@@ -1,4 +1,12 @@
-//! The nftables sets that implement a [`Condition`].
+//! The nftables sets for a [`Condition`]: one test in a rule of a Kubernetes NetworkPolicy, which the kernel checks by
+//! one set look-up. The *peer* is the other end of the filtered pod's connection.
+//!
+//! Each kind of condition has its own kind of set, here for IPv4 and with the condition's number N:
+//!
+//! - `peers4_N` has the addresses of the pods that a selector matches.
+//! - `named_port4_N` has pairs of a pod's address and the number that a named port has in that pod.
+//! - `blocks4_N` has the address ranges of an `ipBlock`.
+//! - `ports_N` has port ranges, and serves both address families.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,8 +36,9 @@ impl ConditionSets {
                 (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
                 (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
                 (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // The module `wire` writes ranges only for keys of several parts, so the key has its field twice.
-                // The protocol cannot be a part: new kernels refuse such a rule when nft 1.0.6 loads a saved ruleset.
+                // cnm's netlink code (`wire`) supports ranges only in concatenated keys, so repeat the field, as in
+                // `th dport . th dport`. The key `protocol . port` is no alternative: new kernels refuse its rule when
+                // nft 1.0.6 loads a saved ruleset.
                 (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
                 (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
                 (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
@@ -76,7 +85,7 @@ impl ConditionSets {
         }
     }
 
-    /// Appends the look-up to a rule for packets of `family`.
+    /// Appends the set look-up that tests `condition` to a rule for packets of `family`.
     pub(super) fn look_up(self, rule: Rule, condition: &Condition, direction: Direction, family: Family) -> Rule {
         let set = self.by_family[family as usize];
         let peer = if direction == Direction::Ingress { Selector::saddr(family) } else { Selector::daddr(family) };
@@ -96,8 +105,8 @@ pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
     ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
 }
 
-/// Returns the definition of a set with the static lifetime that `wire` needs. Each name is leaked once. The leak is
-/// bounded, because the numbers of deleted sets are reused.
+/// Returns the definition of a set as the `&'static Set` that rules and elements need. Each name is leaked once. The
+/// leak is bounded, because the numbers of deleted sets are reused.
 fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
     static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
     let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);

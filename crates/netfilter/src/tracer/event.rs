@@ -1,4 +1,8 @@
 //! Parses the kernel's trace events (`NFT_MSG_TRACE`).
+//!
+//! The kernel sends an event whenever a rule or a chain's policy applies to a packet that has `nftrace` set. The
+//! `Tracer` sets that flag in its own chains, the *checkpoints*, which run first and last in each hook. Their events
+//! show the packet's path and headers. Events from all other chains show what the firewalls have decided.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,8 +1,10 @@
-//! Follows selected packets through the firewalls of one network namespace, with the kernel's `nftrace`.
+//! Follows selected packets through the firewalls of one network namespace, with the kernel's `nftrace`. `cnm trace`
+//! uses this to show where a packet is dropped.
 //!
 //! A [`Tracer`] has two base chains in each hook, one before and one after the chains of all other programs. They are
-//! called checkpoints. A checkpoint switches tracing on for a packet, and reports its headers. So checkpoints also
-//! reveal what the kernel does not trace: address translation, routing, and drops in the legacy iptables.
+//! called checkpoints. A checkpoint switches tracing on for a packet, and reports its headers. Comparing the reports of
+//! consecutive checkpoints reveals what the kernel does not trace: address translation, routing, and drops in the
+//! legacy iptables.
 
 mod event;
 mod rule_text;
@@ -113,7 +115,8 @@ impl Tracer {
         let events = Netlink::open(netlink::NETFILTER)
             .and_then(|mut socket| socket.join(NFNLGRP_NFTRACE).map(|()| socket))
             .map_err(|error| KernelError::io("subscribe to the kernel's packet trace", &error))?;
-        // Ignore EPERM in a user namespace: the default size is enough for a single trace.
+        // Enlarging the buffer fails with EPERM in a user namespace. Ignore that: the default size is enough for a
+        // single trace.
         let _ = setsockopt(events.socket(), sockopt::RcvBufForce, &EVENT_QUEUE_BYTES);
         let (nft, _) = Nft::open(&[])?;
         let table_name = format!("{TABLE_PREFIX}{:08x}", RandomState::new().hash_one(()) as u32);
@@ -256,7 +259,7 @@ impl AsFd for Tracer {
     }
 }
 
-/// Returns the name of a checkpoint's chain, like `forward-first`.
+/// Returns the name of one of the tracer's base chains, like `forward-first`.
 fn chain_name(hook: HookPoint, position: Position) -> String {
     format!("{hook:?}-{position:?}").to_ascii_lowercase()
 }

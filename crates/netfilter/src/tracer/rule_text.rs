@@ -1,4 +1,7 @@
 //! Prints a rule that a traced packet has matched: by `iptables -S` for an iptables rule, otherwise by `nft list`.
+//!
+//! The kernel's trace event identifies a rule only by its table, chain and handle. `cnm trace` shows the rule in the
+//! syntax that the administrator knows.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,8 @@
-//! Moves the accept rules of versions before 0.3.0 to their place after other programs' explicit rules.
+//! Upgrades the accept rules of cnm versions before 0.3.0. Accept rules let the containers' packets through other
+//! programs' firewalls.
+//!
+//! The old rules open published ports at the top of a forward chain, where they override the host's explicit rules,
+//! such as bans. This module moves them after the explicit rules. It runs just before the upgrade of `table inet cnm`.
 //!
 //! The rules of a subnet are replaced in one transaction, so no packet that is allowed gets lost.
 

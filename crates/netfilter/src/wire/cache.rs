@@ -1,4 +1,5 @@
-//! Caches the lists of chains and set elements until the generation of nf_tables changes.
+//! Caches the lists of chains and set elements to save repeated netlink dumps. A list is valid until the generation
+//! changes: the counter that nf_tables increases with every transaction.
 //!
 //! Only processes that handle many containers enable the cache. They must not list dynamic sets, because an element
 //! that a packet adds does not change the generation.
@@ -31,7 +32,7 @@ pub(crate) fn is_enabled() -> bool {
     IS_ENABLED.load(Ordering::Relaxed)
 }
 
-/// Lists of one kind of object.
+/// Cached lists of objects `T`, such as chains, by a key `K`, such as their table.
 pub(crate) struct Cache<K, T>(Mutex<Vec<Entry<K, T>>>);
 
 struct Entry<K, T> {

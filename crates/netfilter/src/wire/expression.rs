@@ -1,4 +1,7 @@
-//! The expressions of rules (`linux/netfilter/nf_tables.h`).
+//! Encodes the expressions of nftables rules as netlink attributes (`linux/netfilter/nf_tables.h`).
+//!
+//! The kernel runs a rule as a list of expressions that pass values in registers. For example, `th dport 53` is a
+//! `Load` of the port into a register, followed by a `Compare` of that register with 53.
 
 use model::Family;
 use netlink::Batch;

@@ -1,4 +1,7 @@
-//! Reads the kernel's notifications of changes.
+//! Parses the notifications that nf_tables multicasts when any program changes the ruleset, as `nft monitor` shows
+//! them.
+//!
+//! A transaction causes one notification per changed object, and a last one that names the program.
 
 use netlink::{Message, read_text};
 

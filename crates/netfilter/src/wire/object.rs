@@ -1,4 +1,5 @@
-//! Tables, hooks and verdicts of nf_tables as values.
+//! The types for tables, hooks and verdicts of nf_tables, with their netlink encoding. Also encodes user data: the
+//! opaque bytes in which the kernel stores an object's comment.
 
 use std::fmt;
 use std::sync::{Mutex, PoisonError};

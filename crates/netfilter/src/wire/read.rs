@@ -1,4 +1,7 @@
-//! Reads the kernel's replies.
+//! Parses the netlink messages in which nf_tables describes its tables, chains, rules, sets and elements.
+//!
+//! A rule is not decoded completely. It is only classified by its `Effect`, such as "drops every packet" or "only
+//! logs". That is enough to find the catch-all drop rule in another program's chain.
 
 use netlink::{Attributes, Message, read_text};
 
@@ -131,7 +134,8 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
     })
 }
 
-/// Returns the effect of a rule that ends with `verdict`.
+/// Classifies a rule by what it does to packets, for example whether it drops all of them. `verdict` is the rule's
+/// final verdict, if it has one.
 fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     let mut rejects = false;
     let mut has_limit = false;

@@ -1,4 +1,5 @@
-//! Requests for single objects by name or key.
+//! Netlink requests that look up one nftables table, chain or set element without a dump, and their replies. `Nft::ask`
+//! sends several such requests in one batch.
 
 use netlink::{Batch, Message, flags};
 

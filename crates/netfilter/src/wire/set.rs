@@ -1,4 +1,7 @@
-//! Sets, maps and their elements as values.
+//! The types for nftables sets, maps and their elements, with their netlink encoding.
+//!
+//! A key or value can be a concatenation of several *parts*, such as the interface and the address in
+//! `cni0 . 10.1.2.3`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -125,7 +128,8 @@ pub(crate) struct Set {
 /// The name of all anonymous sets. The kernel replaces `%d`.
 pub(crate) const ANONYMOUS: &str = "__map%d";
 
-/// Returns the type of a concatenation in nft(8): six bits for each part.
+/// Returns the id by which nft(8) knows a concatenated type like `ifname . ipv4_addr`. It packs the parts' type ids,
+/// with six bits for each.
 fn type_of(parts: &[DataType]) -> u32 {
     parts.iter().fold(0, |all, part| all << 6 | part.number())
 }

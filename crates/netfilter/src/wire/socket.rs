@@ -1,4 +1,8 @@
 //! The socket for nf_tables: requests for single objects, dumps and transactions.
+//!
+//! A transaction is a batch of changes (`Step`) that the kernel applies completely or not at all. The *generation* is a
+//! counter that the kernel increases with every transaction of any program. A transaction can carry the generation at
+//! which cnm has read the ruleset. The kernel then refuses it with `ERESTART` if the ruleset has changed since.
 
 use std::sync::Arc;
 
@@ -239,8 +243,8 @@ impl Nft {
         cache::ELEMENTS.get((set.table, set.name), self.generation()?, || self.elements_of(set.name, set))
     }
 
-    /// Lists the set `name`, and labels its elements as belonging to `set`. Both sets must have the same table and key
-    /// length.
+    /// Lists the kernel's set `name`, but returns its elements as elements of `set`. An upgrade uses this to copy a
+    /// renamed set. Both sets must have the same table and key length.
     pub(crate) fn elements_of(&mut self, name: &str, set: &'static Set) -> Result<Vec<Element>, KernelError> {
         let fill = |batch: &mut Batch| batch.text(NFTA_SET_ELEM_LIST_SET, name);
         let each = |listed: &mut Vec<Element>, message: Message<'_>| listed.extend(read::elements(set, &message));

@@ -1,4 +1,7 @@
-//! The changes that a transaction consists of.
+//! The changes that an nf_tables transaction consists of, such as "create this chain".
+//!
+//! Each `Step` is encoded as one netlink message. `Nft::commit` sends a list of steps, and the kernel applies all of
+//! them or none.
 
 use netlink::{Batch, flags};
 
@@ -38,7 +41,7 @@ pub(crate) enum Step {
     InsertRule(Table, String, Rule),
     /// Adds a rule after the rule with the given handle.
     AddRuleAfter(Table, String, u64, Rule),
-    /// Adds an element. Fails if its key exists with another value.
+    /// Adds an element. Fails if its key already exists.
     AddElement(Element),
     /// Deletes an element by its key.
     DeleteElement(Element),

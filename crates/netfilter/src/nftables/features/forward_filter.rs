@@ -1,8 +1,8 @@
 //! The forward filter: cnm's base chain `firewall-forward`. It drops forged loopback addresses, calls the
 //! administrator's chain, drops invalid packets from masqueraded subnets, and clamps the TCP MSS.
 //!
-//! Masquerading, published ports and accept rules share this chain, because separate base chains would cost new
-//! connections 3 % more CPU time.
+//! Masquerading, published ports and the plugin `firewall` each need some of these rules. They share one chain, because
+//! separate base chains would cost new connections 3 % more CPU time.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -19,8 +19,9 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that own shared chains themselves. Usually the map [`CHAIN_OWNERS`], which records who needs each
-/// chain, lists only networks. DEL skips the slow search of that map if its endpoint is not in this set.
+/// The endpoints that have their own entries in [`CHAIN_OWNERS`], the map that records who needs each chain.
+///
+/// Usually that map lists only networks. DEL skips the slow search of the map if its endpoint is not in this set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.

@@ -1,5 +1,14 @@
 //! Implements Docker's gateway modes, which limit the connections that enter a network from outside
 //! ([`Intent::Inbound`](model::Intent)).
+//!
+//! For a container with `-p 8080:80`, the modes allow these connections:
+//!
+//! - `nat`: only to port 8080 of the host.
+//! - `routed`: also to port 80 of the container's own address, and ICMP.
+//! - `nat-unprotected`: all connections, so this mode needs no chain.
+//!
+//! The base chain `gateway-mode-forward` looks a packet's output interface up in a map, which jumps to that bridge's
+//! chain. A `ChainKind` is the template for such chains.
 
 use model::{Family, Inbound};
 

@@ -1,4 +1,10 @@
 //! The network options `internal` and `icc` ([`Intent::Isolate`](model::Intent)), which restrict forwarding.
+//!
+//! As in Docker, `"internal": true` blocks traffic between the network and the outside, and `"icc": false` blocks
+//! traffic between the network's containers.
+//!
+//! The base chain `isolate-forward` looks a packet's interfaces up in two maps, which jump to the bridge's chain, such
+//! as `isolate-internal-cni0`. Each combination of the options has a template for that chain (`ChainKind`).
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};

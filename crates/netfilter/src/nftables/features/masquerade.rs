@@ -1,4 +1,8 @@
-//! Source NAT ([`Intent::Masquerade`](model::Intent)).
+//! The nftables rules for `ipMasq`: source NAT for packets that leave a container subnet
+//! ([`Intent::Masquerade`](model::Intent)).
+//!
+//! The base chain `ipmasq-postrouting` looks a packet's input interface and source address up in a map. The map leads
+//! to the subnet's chain, such as `ipmasq-cni0-10.1.2.0/24`. A `ChainKind` is the template for such chains.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

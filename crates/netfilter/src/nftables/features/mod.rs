@@ -1,4 +1,5 @@
-//! The firewall features that only describe their sets, chains and rules. `ruleset` creates and deletes these objects.
+//! One module per firewall feature, such as masquerading. These modules only declare their nftables sets, chains and
+//! rules. The module `ruleset` creates and deletes these objects in the kernel.
 
 pub(crate) mod forward_filter;
 pub(crate) mod gateway_mode;

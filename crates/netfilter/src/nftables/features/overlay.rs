@@ -1,4 +1,7 @@
 //! Keeps the host from forwarding packets between overlays ([`Intent::SeparateOverlays`](model::Intent)).
+//!
+//! Each overlay network has a bridge on the host. The base chain `overlays-forward` sends the packets from such a
+//! bridge to the chain `overlay-<bridge>`, which drops them if they would leave through another overlay's bridge.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};

@@ -1,4 +1,6 @@
 //! Drops the IPv6 router advertisements of containers ([`Intent::DropRouterAdvertisements`](model::Intent)).
+//!
+//! Without this rule, a container could announce itself as the IPv6 router of the other containers on its bridge.
 
 use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{Hook, Operator, Rule, Selector, Verdict};

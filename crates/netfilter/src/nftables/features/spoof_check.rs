@@ -1,4 +1,8 @@
 //! Drops frames with a forged source MAC address: `macspoofchk` ([`Intent::SpoofCheck`](model::Intent)).
+//!
+//! ADD puts the container's bridge port (the host's end of its veth pair) into two sets. The first rule lets a frame
+//! pass if its port and source address are in `SOURCES`. The second rule drops all other frames from the ports in
+//! `PORTS`. Each element's comment names the attachment (`owner`), so that DEL and GC find the element.
 
 use model::{Mac, Owner};
 

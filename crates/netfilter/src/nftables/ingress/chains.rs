@@ -118,7 +118,8 @@ impl PortChain<'_> {
                 continue;
             }
 
-            // The ids of anonymous sets must be unique only within a transaction.
+            // Let the counter wrap around, because `targets_set` leaks memory for each distinct id. The ids of
+            // anonymous sets must be unique only within a transaction.
             *sets = *sets % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *sets);
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);

@@ -1,8 +1,11 @@
 //! Sends a container's responses back to the host at which the client's connection has entered the cluster.
 //!
-//! That host has forwarded the connection to an ingress address: an alias for the container that no other host uses.
-//! The responses have this alias as their source, so a look-up of the source address finds the host. The container's
-//! host needs no state per connection.
+//! In the routing mesh, a client may connect to host A while the container runs on host B. The responses must return
+//! through A, because only A can undo its DNAT.
+//!
+//! Host A has forwarded the connection to an ingress address: an alias for the container that no other host uses. The
+//! responses have this alias as their source, so a look-up of the source address finds A's MAC address, to which B's
+//! bridge then sends the frame. Host B needs no state per connection.
 
 use std::collections::HashMap;
 
@@ -15,7 +18,10 @@ use crate::wire::{
     register,
 };
 
-/// Maps the overlay's link group and a host's ingress addresses to that host's MAC address in the overlay.
+/// Finds the host to which a container's response must return.
+///
+/// The key is the overlay's link group, and the range of alias addresses by which that host reaches containers. The
+/// value is the host's MAC address in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 

@@ -1,4 +1,4 @@
-//! Ingress: ports that all hosts of an overlay publish.
+//! The rules for ingress ports: ports that all hosts of an overlay publish, as in Docker's routing mesh.
 //!
 //! A host forwards a connection to a container on another host by DNAT to an ingress address. That is an alias for the
 //! container (from 240.0.0.0/4 for IPv4), which only the forwarding host uses.
@@ -95,7 +95,8 @@ static RETRY_BASE: Base = Base {
     },
 };
 
-/// Drops packets from outside to an overlay's ingress addresses, unless this host's DNAT has set the address.
+/// Drops packets from outside an overlay to its containers' alias addresses (240.0.0.0/4 for IPv4), unless this host's
+/// DNAT for a published port has set that destination.
 pub(super) static ADDRESSES: ChainKind = ChainKind {
     prefix: "ingress-addresses",
     scope: Scope::Subnet,

@@ -1,4 +1,6 @@
-//! Writes the ports that this host publishes for the containers of all hosts.
+//! Writes the nftables rules for ingress ports: ports that all hosts of an overlay publish (routing mesh).
+//!
+//! The map `ingress_ports` sends each port's connections to a chain that load-balances between its containers.
 //!
 //! `overlay-agent` derives these rules from the cluster's state, so an upgrade of cnm's tables need not convert them.
 //! Thousands of ports need many transactions. The rules work after each transaction, even if the agent is then killed.
@@ -97,7 +99,8 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
 /// the previous call: an unchanged chain is rewritten only if it has no rules in the kernel. Adds the ports whose rules
 /// change to `written`.
 ///
-/// A chain is created with its first element and deleted with its last one, so [`PORTS`] lists all chains.
+/// A chain is created together with the first map element that jumps to it, and deleted with the last. So reading
+/// [`PORTS`] finds all existing chains.
 fn plan_chains(
     nft: &mut Nft,
     known: &BTreeMap<String, PortChain<'_>>,

@@ -1,4 +1,5 @@
-//! The containers to which ingress ports are load-balanced.
+//! The types in which `overlay-agent` passes the wanted ingress ports to the firewall. An ingress port is a port that
+//! all hosts of an overlay publish, and load-balance between containers (routing mesh).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

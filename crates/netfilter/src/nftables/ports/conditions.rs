@@ -1,5 +1,11 @@
-//! Published ports with conditions (`conditionsV4`, `conditionsV6`). Conditions are written in the syntax of nft(8), so
-//! ADD runs that binary. DEL uses netlink, and finds the chain by its name and the jumps by their comment.
+//! Publishes ports only for the packets that match portmap's `conditionsV4` or `conditionsV6`, such as
+//! `["ip", "saddr", "192.0.2.0/24"]`.
+//!
+//! Each attachment (`owner`) gets a chain `published-<hashes>` with its DNAT rules. A rule in the chain
+//! `publish-conditional` tests the conditions, and jumps there.
+//!
+//! Conditions are written in the syntax of nft(8), so ADD runs that binary. DEL uses netlink, and finds the chain by
+//! its name and the jumps by their comment.
 
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
@@ -61,7 +67,7 @@ fn rules(owner: &Owner, publication: &Publication) -> String {
         ));
     }
 
-    // The end of a line or a semicolon would begin another command.
+    // Replace line breaks and semicolons, by which a condition could inject another command into the nft script.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
     let comment = owner.comment();
     text.push_str(&format!(

@@ -303,7 +303,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// Several attachments of a container may publish the same port. The first attachment with a default route serves all
 /// clients, except that each other attachment serves its own network. If the first is deleted, the next takes over.
 ///
-/// Another container's entry stays inactive as long as an earlier entry covers its host address.
+/// If a second container publishes the same port, it waits: it gets no DNAT element as long as an earlier container has
+/// the port at the same host address, or at all addresses.
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {

@@ -1,10 +1,13 @@
-//! Published ports ([`Intent::Publish`](model::Intent)) in table `inet cnm`.
+//! Creates, compares and deletes published ports ([`Intent::Publish`](model::Intent)) in table `inet cnm`.
 //!
-//! The maps `published4` and `published6` record which attachment has which host port. All other elements are derived
-//! from these entries. ADD and DEL derive the elements for the old and for the new entries, and apply the difference.
+//! The maps `published4` and `published6` record which attachment has which host port. The elements of the maps that
+//! perform the NAT (see `port_maps`) are derived from these entries. ADD and DEL derive the elements for the old and
+//! for the new entries, and apply the difference.
 //!
-//! The holders of a host port are the attachments that publish it. The map `publishers` lists each attachment's host
-//! ports as numbered ranges, so that DEL finds them without a dump.
+//! The holders of a host port are the attachments that publish it. A port has several holders if, for example, a
+//! container publishes it on two networks, or a second container waits for it. `owner` is the attachment for which the
+//! plugin runs, and `tag` is its hash. The map `publishers` lists each attachment's host ports as numbered ranges, so
+//! that DEL finds them without a dump.
 
 pub(crate) mod conditions;
 mod entry;
@@ -125,7 +128,8 @@ fn replace_holder(
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // The container keeps its position ahead of other containers that wait for the port.
+    // The first container in `holders` gets the port, and later containers wait for it. Count the entries after this
+    // container's last entry, so that its new entries can be inserted ahead of them.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
@@ -181,8 +185,8 @@ pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, 
     Ok(deleted)
 }
 
-/// Deletes an attachment's ports. Returns false if a concurrent call has changed its ranges, so that the caller must
-/// retry.
+/// Deletes an attachment's ports. Returns false if a concurrent call has changed the attachment's port ranges in the
+/// map `publishers`, so that the caller must retry.
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
     let nothing = Required::default();
     let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &nothing, tag, 0, &[])?;

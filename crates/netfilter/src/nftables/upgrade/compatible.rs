@@ -1,5 +1,11 @@
-//! Upgrades cnm's tables from the layout versions 2 (release 0.1.0) and 3 (0.2.0). All names and elements stay. Some
-//! base chains get new rules. The masqueraded subnets are added to the sets that the chain `firewall-forward` uses.
+//! Upgrades cnm's tables from the layout versions 2 (release 0.1.0) and 3 (0.2.0). A layout is a version of the tables'
+//! chains, sets and rules.
+//!
+//! These two layouts are close to the current one, so the tables are changed in place:
+//!
+//! - All names and set elements stay.
+//! - Some base chains get new rules. A `Base` describes the base chains and sets of one firewall feature.
+//! - The masqueraded subnets are added to the sets that the chain `firewall-forward` uses.
 
 use model::KernelError;
 

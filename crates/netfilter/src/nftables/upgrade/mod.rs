@@ -1,7 +1,9 @@
 //! Upgrades cnm's tables from an outdated layout: 1 (0.1.0-alpha and 0.1.0-beta), 2 (0.1.0) or 3 (0.2.0).
 //!
-//! Objects in the kernel stay when the binary is replaced, and connections depend on them. So an upgrade is one
-//! transaction. From layout 1, it replaces all chains and sets, except the sets of published ports.
+//! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
+//! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset. The
+//! upgrade from layout 1 replaces all chains and sets, except the sets of published ports. The module `compatible`
+//! handles the layouts 2 and 3.
 //!
 //! A layout is a version of the tables' chains, sets and rules. A table states its layout by an empty version chain,
 //! such as `layout-4`. A shared chain holds the rules for one bridge or subnet, and can be rebuilt from its name.
@@ -30,7 +32,8 @@ use crate::nftables::required::{BASES, KINDS, Required};
 use crate::nftables::vxlan::Overlay;
 use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
-/// The prefix of the version chains' names. Layout 1 has no version chain.
+/// The name prefix of the empty chain that states a table's layout version, as in `layout-4`. Layout 1 has no such
+/// chain.
 const VERSIONS: &str = "layout-";
 
 /// The chain against forged loopback addresses in the layouts 1 to 3. Every forwarded packet passes it.
@@ -88,7 +91,7 @@ static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (BRIDGE, "ports", Some(spoof_check::SETS[1])),
 ];
 
-/// Addresses in zones of firewalld in layout 1, one for each container.
+/// The sets in which layout 1 lists each container address that cnm has added to a firewalld zone.
 static LAYOUT_1_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
 /// The requests that show whether cnm's tables exist, and whether they have the current layout.
@@ -271,7 +274,7 @@ impl Upgrade {
     fn convert_owners(&mut self, owners: Vec<Element>) {
         for chain_owner in owners {
             let Some(chain) = chain_owner.target().and_then(parse_name) else { continue };
-            // The first 8 bytes of the key are the owner's hash.
+            // The first 8 bytes of the key are the hash of the network or endpoint that needs the chain.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
             // `has_writer_mark` says that cnm has written the element, and not `nft -f` from a saved ruleset. Copy the

@@ -1,7 +1,10 @@
-//! Upgrades the VXLAN rules of 0.1.0-beta, in which all overlays share one chain and the same sets of hosts.
+//! Upgrades the rules that accept an overlay's VXLAN packets only from its hosts.
 //!
-//! That release's `overlay-agent` writes to these sets until it is restarted. So a newer agent replaces them when it
-//! starts. A plugin replaces them only if no overlay uses the agent.
+//! In cnm 0.1.0-beta, all overlays share one chain and the same sets of hosts. The upgrade gives each overlay its own
+//! chain and sets.
+//!
+//! That release's `overlay-agent` writes to the shared sets until it is restarted. So a newer agent replaces them when
+//! it starts. A plugin replaces them only if no overlay uses the agent.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
@@ -24,13 +27,15 @@ static UNDERLAYS6: Set = set("vxlan_underlays6", &[DataType::Ifname, DataType::P
 /// The old sets of senders, in the order of [`Senders::sets`].
 const SENDERS: [&Set; 4] = [&HOSTS4, &HOSTS6, &DEVICES, &UNDERLAYS6];
 
-/// Whether a network has an overlay of 0.1.0-beta.
+/// Whether a network's VXLAN packets are still filtered by the rules of cnm 0.1.0-beta.
 pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
-/// Deletes a network's elements from the VXLAN sets of 0.1.0-beta. The overlays go before their allowed senders,
-/// because `overlay-agent` could add senders again as long as the overlay is listed.
+/// Deletes a network's elements from the VXLAN sets of 0.1.0-beta.
+///
+/// The overlays are deleted before their allowed senders, because `overlay-agent` could add senders again as long as
+/// the overlay is listed.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
