@@ -8,7 +8,7 @@ use linux::Linux;
 use model::errno::{EEXIST, EOPNOTSUPP};
 use model::{
     Address, Change, ENCRYPTED_UNDERLAY as NAME, Family, Kernel as _, KernelError, KernelFeature, Link, LinkKind,
-    LinkName, LinkSpec, Netns, RoutingRule,
+    LinkName, LinkSpec, Netns, Route, RoutingRule,
 };
 use wireguard::{Peer, PeerChange, PublicKey, WireGuard};
 
@@ -18,6 +18,8 @@ use crate::host::is_tunnel_address;
 const OVERHEAD: u32 = 40 + 8 + 32;
 /// The smallest MTU with which a link can have IPv6 addresses.
 const MIN_MTU: u32 = 1280;
+/// The metric of the route that the kernel adds for the subnet of an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
+const PREFIX_METRIC: u32 = 256;
 
 /// The WireGuard device, with the address and the endpoint that it must have.
 pub(super) struct Device {
@@ -28,22 +30,11 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Creates the WireGuard device if it does not exist. `address` is the host's address inside the tunnels, and
-    /// `endpoint` the underlay address and port of the device.
+    /// Opens the netlink sockets, and creates the WireGuard device if it does not exist. `address` is the host's
+    /// address inside the tunnels, and `endpoint` the underlay address and port of the device.
     pub(super) fn open(address: Ipv6Addr, endpoint: SocketAddr) -> Result<Self, KernelError> {
         let mut linux = Linux::open(None)?;
-        let spec = LinkSpec::new(NAME, LinkKind::Other("wireguard".to_owned()));
-        match linux.create(&spec) {
-            Err(error) if error.errno == EOPNOTSUPP => {
-                return Err(KernelError::other(
-                    "encrypt networks",
-                    format!("the kernel lacks {}", KernelFeature::Wireguard),
-                ));
-            }
-            Err(error) if error.errno != EEXIST => return Err(error),
-            _ => {}
-        }
-
+        create_if_missing(&mut linux)?;
         let address = IpNet::V6(Ipv6Net::new_assert(address, 64));
         Ok(Self { linux, wireguard: WireGuard::open()?, address, endpoint })
     }
@@ -53,9 +44,10 @@ impl Device {
         self.endpoint
     }
 
-    /// Restores the device's key, port, routing rules, MTU and address, and returns the public key and the peers. This
-    /// is needed repeatedly: for example, the kernel deletes the address and the routes if the device is set down.
+    /// Restores the device with its key, port, routing rules, MTU, address and route, which other programs may have
+    /// deleted. Returns the public key and the peers. A device that was deleted gets a new key.
     pub(super) fn restore(&mut self) -> Result<(PublicKey, BTreeMap<PublicKey, Peer>), KernelError> {
+        create_if_missing(&mut self.linux)?;
         let mut settings = self.wireguard.read(NAME)?;
         if settings.public_key.is_none() || settings.port != self.endpoint.port() {
             let new_key = settings.public_key.is_none().then(rand::random);
@@ -90,6 +82,8 @@ impl Device {
             self.enable_ipv6()?;
             changes.push(Change::AddAddress(name, Address::without_dad(self.address)));
         }
+        let route = Route { link: link.index, priority: PREFIX_METRIC, ..Route::new(self.address.trunc(), None) };
+        changes.push(Change::AddRoute(route));
 
         let answers = self.linux.apply(Netns::Host, &changes).into_iter();
         answers.filter(|answer| !matches!(answer, Err(error) if error.errno == EEXIST)).collect::<Result<(), _>>()?;
@@ -160,5 +154,15 @@ impl Device {
     pub(super) fn enable_forwarding(&mut self) -> Result<(), KernelError> {
         lifecycle::enable_forwarding(&mut self.linux, Family::V6)
             .map_err(|error| KernelError::other("forward packets between hosts behind NAT", error.to_string()))
+    }
+}
+
+fn create_if_missing(linux: &mut Linux) -> Result<(), KernelError> {
+    match linux.create(&LinkSpec::new(NAME, LinkKind::Other("wireguard".to_owned()))) {
+        Err(error) if error.errno == EOPNOTSUPP => {
+            Err(KernelError::other("encrypt networks", format!("the kernel lacks {}", KernelFeature::Wireguard)))
+        }
+        Err(error) if error.errno != EEXIST => Err(error),
+        _ => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ use cnm_tests::{Finished, Host, Lan, Running, Sandbox, eventually};
 use serde_json::Value;
 
 /// A host without systemd, whose `/etc` can be changed.
-pub(super) struct Member {
+pub(crate) struct Member {
     /// Must be declared before `host`, so that the agent ends before its namespaces.
     agent: Option<Running>,
     host: Host,
@@ -24,7 +24,7 @@ impl Deref for Member {
 
 impl Member {
     /// Creates the host `hN`. It has no interface yet.
-    pub(super) fn new(number: u8) -> Self {
+    pub(crate) fn new(number: u8) -> Self {
         let host = Host::new();
         host.run("mkdir /run/etc /run/etc-work");
         host.run("mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work etc /etc");
@@ -35,7 +35,7 @@ impl Member {
     }
 
     /// Returns the host `hN` at `10.1.2.(9 + N)`. The first one has created the LAN.
-    pub(super) fn in_lan(lan: &Lan, number: u8) -> Self {
+    pub(crate) fn in_lan(lan: &Lan, number: u8) -> Self {
         let member = Self::new(number);
         lan.connect(&member, 9 + number);
         member.run("ip route add default via 10.1.2.1");
@@ -43,18 +43,18 @@ impl Member {
     }
 
     /// Runs `cnm`, which may fail.
-    pub(super) fn try_cnm(&self, line: &str) -> Finished {
+    pub(crate) fn try_cnm(&self, line: &str) -> Finished {
         self.try_run(&format!("{} {line}", self.plugins().program("cnm").display()))
     }
 
     #[track_caller]
-    pub(super) fn cnm(&self, line: &str) -> String {
+    pub(crate) fn cnm(&self, line: &str) -> String {
         self.try_cnm(line).expect_success()
     }
 
     /// Runs `cnm`, which must exit with 1. Returns all that it prints.
     #[track_caller]
-    pub(super) fn cnm_fails(&self, line: &str) -> String {
+    pub(crate) fn cnm_fails(&self, line: &str) -> String {
         let finished = self.try_cnm(line);
         let text = finished.text() + &finished.error_text();
         assert_eq!(finished.status.code(), Some(1), "cnm {line}: {text}");
@@ -62,28 +62,28 @@ impl Member {
     }
 
     /// Returns what `cnm --json` prints, whatever its exit status is.
-    pub(super) fn cnm_json(&self, line: &str) -> Value {
+    pub(crate) fn cnm_json(&self, line: &str) -> Value {
         serde_json::from_str(&self.try_cnm(&format!("--json {line}")).text()).unwrap_or_default()
     }
 
     /// Starts the agent, as `cnm cluster` asks the user to.
-    pub(super) fn start_agent(&mut self) {
+    pub(crate) fn start_agent(&mut self) {
         let script = format!("hostname {}; exec {}", self.name, self.plugins().program("overlay-agent").display());
         self.agent = Some(self.host.start("unshare", &["--uts", "sh", "-c", &format!("{script} 2>>/run/agent.log")]));
         eventually("the agent answers", || self.cnm_json("overlay").get("hosts").cloned().ok_or_else(String::new));
     }
 
     /// Returns the agent, unless it has ended.
-    pub(super) fn agent(&self) -> Option<&Running> {
+    pub(crate) fn agent(&self) -> Option<&Running> {
         self.agent.as_ref().filter(|agent| agent.is_running())
     }
 
-    pub(super) fn kill_agent(&mut self) {
+    pub(crate) fn kill_agent(&mut self) {
         self.agent = None;
     }
 
     /// Joins the cluster of another host, and waits for it.
-    pub(super) fn join(&mut self, other: &Self) {
+    pub(crate) fn join(&mut self, other: &Self) {
         self.cnm(&format!("cluster join {}", other.cnm("cluster token")));
         self.start_agent();
         self.wait_for(&other.name, "alive", true);
@@ -92,7 +92,7 @@ impl Member {
 
     /// Waits until a field of another host in `cnm cluster ls` has a value. All fields of an unknown host are null.
     #[track_caller]
-    pub(super) fn wait_for(&self, name: &str, field: &str, value: impl Into<Value>) {
+    pub(crate) fn wait_for(&self, name: &str, field: &str, value: impl Into<Value>) {
         let value = value.into();
         eventually(&format!("{} lists {name} with {field} = {value}", self.name), || {
             let hosts = self.cnm_json("cluster ls");
@@ -104,7 +104,7 @@ impl Member {
 
     /// Waits until `cnm network ls` lists a network.
     #[track_caller]
-    pub(super) fn wait_for_network(&self, name: &str) {
+    pub(crate) fn wait_for_network(&self, name: &str) {
         eventually(&format!("{} lists {name}", self.name), || {
             let names = self.cnm("network ls --format {{.Name}}");
             if names.lines().any(|line| line == name) { Ok(()) } else { Err(names) }
@@ -113,7 +113,7 @@ impl Member {
 
     /// Connects a new container. Returns it with its address.
     #[track_caller]
-    pub(super) fn connect(&self, network: &str, name: &str) -> (Sandbox, IpAddr) {
+    pub(crate) fn connect(&self, network: &str, name: &str) -> (Sandbox, IpAddr) {
         self.wait_for_network(network);
         let sandbox = self.sandbox(name);
         let result: Value = serde_json::from_str(&self.cnm(&format!("--json connect {network} {name}"))).expect("JSON");
@@ -123,7 +123,7 @@ impl Member {
 
     /// Waits until `cnm status` has exit status 0.
     #[track_caller]
-    pub(super) fn wait_for_no_problems(&self) {
+    pub(crate) fn wait_for_no_problems(&self) {
         eventually(&format!("{} has no problems", self.name), || match self.try_cnm("status") {
             finished if finished.status.success() => Ok(()),
             finished => Err(finished.text() + &finished.error_text()),
@@ -132,7 +132,7 @@ impl Member {
 
     /// Waits until `cnm` fails, and prints all these words.
     #[track_caller]
-    pub(super) fn wait_for_problem(&self, line: &str, words: &[&str]) {
+    pub(crate) fn wait_for_problem(&self, line: &str, words: &[&str]) {
         eventually(&format!("cnm {line} reports {words:?}"), || {
             let finished = self.try_cnm(line);
             let text = finished.text() + &finished.error_text();
@@ -142,7 +142,7 @@ impl Member {
 }
 
 /// Creates two hosts in a cluster, and their LAN. Drop the LAN first.
-pub(super) fn two_members() -> (Member, Member, Lan) {
+pub(crate) fn two_members() -> (Member, Member, Lan) {
     let mut first = Member::new(1);
     let lan = Lan::new(&first);
     first.cnm("cluster init");
@@ -153,7 +153,7 @@ pub(super) fn two_members() -> (Member, Member, Lan) {
 }
 
 /// Connects two hosts by the interfaces `private0`, with the addresses 172.30.0.1 and 172.30.0.2.
-pub(super) fn add_private_link(first: &Host, second: &Host) {
+pub(crate) fn add_private_link(first: &Host, second: &Host) {
     first.run(&format!("ip link add private0 type veth peer name private0 netns {}", second.net_path()));
     for (host, last) in [(first, 1), (second, 2)] {
         host.ip_batch(&[format!("address add 172.30.0.{last}/24 dev private0"), "link set private0 up".into()]);
@@ -162,6 +162,6 @@ pub(super) fn add_private_link(first: &Host, second: &Host) {
 
 /// Waits until a container answers the pings of another one.
 #[track_caller]
-pub(super) fn wait_until_reached(from: &Sandbox, to: IpAddr, when: &str) {
+pub(crate) fn wait_until_reached(from: &Sandbox, to: IpAddr, when: &str) {
     eventually(when, || if from.ping(to) { Ok(()) } else { Err(format!("{} does not reach {to}", from.label())) });
 }

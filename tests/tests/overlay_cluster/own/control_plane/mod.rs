@@ -9,7 +9,7 @@ mod frr;
 mod hosts;
 pub(super) mod ingress;
 mod limits;
-mod members;
+pub(crate) mod members;
 mod names;
 mod random;
 mod released;

@@ -10,6 +10,8 @@ use nix::sys::signal::Signal;
 use super::super::control_plane::ingress::{PORT, portmap};
 use super::super::underlay::vxlan_packets;
 
+use crate::own::control_plane::members::{two_members, wait_until_reached};
+
 /// Another key than [`AGENT_KEY`].
 const NEW_KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 
@@ -160,4 +162,21 @@ fn closed_ports_are_reported_and_the_mtu_follows_the_underlay() {
         1320 => Ok(()),
         mtu => Err(mtu.to_string()),
     });
+}
+
+#[test]
+fn a_deleted_wireguard_device_or_route_returns() {
+    require_features(&[Feature::WireGuard]);
+    let (first, second, _lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns -o encrypted shop");
+    let (web, _) = first.connect("shop", "web");
+    let (_db, db) = second.connect("shop", "db");
+    let _watcher = cnm_tests::Watcher::start(&first, "/etc/cni/net.d");
+    wait_until_reached(&web, db, "at first");
+
+    for command in ["ip -6 route flush dev cnmwg", "ip link delete cnmwg"] {
+        first.run(command);
+        wait_until_reached(&web, db, command);
+        assert_eq!(first.run("ip -6 route show dev cnmwg").lines().count(), 1);
+    }
 }
