@@ -119,6 +119,7 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
+        self.kernel.claimed = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 
@@ -158,7 +159,7 @@ impl Dataplane {
         }
     }
 
-    /// Refills the firewall's sets of allowed VXLAN senders if the ruleset has changed. Also writes the ingress rules
+    /// Restores the firewall's check of VXLAN senders if the ruleset has changed. Also writes the ingress rules
     /// if they were deferred at the agent's start.
     pub(super) fn restore_firewall(&mut self, cluster: &Cluster) {
         self.failures.extend(self.kernel.restore_senders());

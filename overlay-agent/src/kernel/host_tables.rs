@@ -7,16 +7,27 @@ use ipnet::IpNet;
 use linux::Linux;
 use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
-use model::{Kernel as _, KernelError, Link, Netns, Vxlan};
+use model::{ENCRYPTED_UNDERLAY, Kernel as _, KernelError, Link, Netns, Vxlan};
 use netfilter::HostFirewall;
 use netlink::{Netlink, Refusal};
 
 use super::entry::Change;
+use crate::host::is_tunnel_address;
 use crate::networks::Vni;
 use crate::upgrade;
 
 /// How many changes are sent at once. The kernel's replies must fit into the socket's buffer (about 200 KiB).
 const MAX_BATCH_CHANGES: usize = 128;
+
+/// The hosts from which the firewall accepts the VXLAN packets of a network.
+#[derive(Debug)]
+pub(crate) struct Senders {
+    pub(crate) network: String,
+    pub(crate) vxlan: Vxlan,
+    pub(crate) hosts: Vec<IpAddr>,
+    /// Whether this agent is known to be the network's control plane. If so, it also restores the filter's rules.
+    pub(crate) uses_agent: bool,
+}
 
 /// Access to a host's links, FDB and neighbour entries, and firewall. Tests replace the kernel with a simulation.
 pub(crate) trait HostTables: Debug + Send + Sync {
@@ -35,7 +46,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;
     /// Replaces the hosts from which the firewall accepts the VXLAN packets of a network.
-    fn set_senders(&mut self, network: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError>;
+    fn set_senders(&mut self, senders: &Senders) -> Result<(), KernelError>;
 }
 
 /// The real kernel, in the network namespace that was current at [`KernelTables::open`].
@@ -104,7 +115,11 @@ impl HostTables for KernelTables {
         self.firewall.generation().ok()
     }
 
-    fn set_senders(&mut self, network: &str, vxlan: Vxlan, hosts: &[IpAddr]) -> Result<(), KernelError> {
+    fn set_senders(&mut self, Senders { network, vxlan, hosts, uses_agent }: &Senders) -> Result<(), KernelError> {
+        if *uses_agent {
+            let devices = if is_tunnel_address(vxlan.local) { vec![ENCRYPTED_UNDERLAY.to_owned()] } else { Vec::new() };
+            self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, devices)?;
+        }
         self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
     }
 }

@@ -17,14 +17,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use linux::neighbour::ListedEntry;
-use model::{KernelError, Vxlan};
+use model::KernelError;
 use tokio::time::Instant;
 
 use crate::networks::{EndpointChanges, LocalNetworks, RemoteNetworks, Vni};
 use crate::notifications::Received;
 pub(crate) use entry::{Change, Key};
-pub(crate) use host_tables::HostTables;
 use host_tables::KernelTables;
+pub(crate) use host_tables::{HostTables, Senders};
 #[cfg(test)]
 pub(crate) use notifications::overlay_notifications;
 pub use notifications::watch_overlays;
@@ -46,6 +46,9 @@ pub struct OverlayTables {
     devices: BTreeMap<Vni, Devices>,
     /// The networks that another control plane, such as FRR, managed at the last update.
     foreign: Vec<Vni>,
+    /// The networks that ADD or `network create` has reported to this agent. After a flush of the firewall, the kernel
+    /// does not show which control plane a network has.
+    pub(crate) claimed: Vec<Vni>,
     /// The entries of this host's containers, as of the last update and the notifications since then. `None`: the
     /// entries must be dumped again.
     local: Option<Vec<ListedEntry>>,
@@ -53,14 +56,6 @@ pub struct OverlayTables {
     senders: Vec<Senders>,
     /// The nftables generation at which `senders` were last restored.
     generation: Option<u32>,
-}
-
-/// The hosts from which the firewall accepts the VXLAN packets of a network.
-#[derive(Debug)]
-struct Senders {
-    network: String,
-    vxlan: Vxlan,
-    hosts: Vec<IpAddr>,
 }
 
 /// The result of [`OverlayTables::update`].
@@ -93,6 +88,7 @@ impl OverlayTables {
             hosts: BTreeMap::new(),
             devices: BTreeMap::new(),
             foreign: Vec::new(),
+            claimed: Vec::new(),
             local: None,
             senders: Vec::new(),
             generation: None,
@@ -150,6 +146,7 @@ impl OverlayTables {
             network: overlay.name.to_owned(),
             vxlan: overlay.vxlan,
             hosts: overlay.broadcast_hosts(),
+            uses_agent: self.claimed.contains(&overlay.vxlan.vni) && !self.foreign.contains(&overlay.vxlan.vni),
         });
         self.senders = senders.collect();
         problems.extend(self.write_senders());
@@ -190,9 +187,8 @@ impl OverlayTables {
         Ok(Some(networks))
     }
 
-    /// Refills the nftables sets of allowed VXLAN senders if the ruleset has changed. This is needed because ADD and
-    /// `cnm repair` recreate deleted rules with empty sets. Returns an error message for each change that the kernel
-    /// has refused.
+    /// Restores the rules and sets that filter VXLAN senders if the ruleset has changed. Returns an error message for
+    /// each change that the kernel has refused.
     ///
     /// This function polls. A subscription to nftables events would slow down kube-proxy, because the kernel would then
     /// send a notification for each of its rules.
@@ -209,10 +205,7 @@ impl OverlayTables {
     }
 
     fn write_senders(&mut self) -> Vec<String> {
-        let errors = self
-            .senders
-            .iter()
-            .filter_map(|Senders { network, vxlan, hosts }| self.host.set_senders(network, *vxlan, hosts).err());
+        let errors = self.senders.iter().filter_map(|senders| self.host.set_senders(senders).err());
         errors.map(|error| error.to_string()).collect()
     }
 

@@ -138,6 +138,17 @@ pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
     Ok(())
 }
 
+/// Whether [`install`] would have to create or change any rule for the overlays in `intents`.
+pub(crate) fn needs_install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<bool, KernelError> {
+    for wanted in RequiredOverlay::of(network, intents) {
+        let (_, steps) = wanted.plan(nft, network)?;
+        if !steps.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns the steps that add missing senders, then delete stale senders.
 fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
     fn place(element: &Element) -> (&str, &[u8]) {

@@ -1,12 +1,13 @@
 //! A bridge, a macvlan with DHCP and an overlay with `ingress` work again after each disturbance, without a command.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use cnm_tests::{Lan, Running, Sandbox, Watcher, eventually};
 use nix::sys::signal::Signal;
 
-use crate::own::control_plane::members::{Member, add_private_link, two_members};
+use crate::own::control_plane::members::{Member, add_private_link, two_members, wait_until_reached};
 
 const RESOLVER: [u8; 4] = [127, 0, 0, 11];
 const LEASES: &str = "/run/dnsmasq.leases";
@@ -142,4 +143,30 @@ fn every_connection_works_again_after_each_disturbance() {
     drop(watchers);
     first.cnm("network rm --force web office shop");
     second.cnm("network rm --force shop");
+}
+
+#[test]
+fn the_agent_restores_the_check_of_senders_without_the_watcher() {
+    let (first, second, _lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns -o vni=94 shop");
+    let (web, _) = first.connect("shop", "web");
+    let (_db, db) = second.connect("shop", "db");
+    wait_until_reached(&web, db, "at first");
+    let filter = || {
+        let ruleset = first.run("nft --stateless list ruleset");
+        let lines = ruleset.lines().filter(|line| line.contains("4789") || line.contains("10.1.2.11"));
+        lines.map(str::to_owned).collect::<BTreeSet<String>>()
+    };
+    let before = filter();
+    assert!(before.iter().any(|line| line.contains("10.1.2.11")), "{before:?}");
+
+    for command in ["nft flush table inet cnm", "nft flush ruleset"] {
+        first.run(command);
+        eventually(command, || if filter() == before { Ok(()) } else { Err(format!("{:#?}", filter())) });
+        wait_until_reached(&web, db, command);
+    }
+
+    first.cnm("disconnect shop web");
+    second.wait_for("h1", "tunnelAddresses", serde_json::json!({}));
+    assert_eq!(filter(), BTreeSet::new());
 }
