@@ -109,10 +109,12 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
-    // Docker passes only a network's id to cnm's driver, which may not look up the name until the first container
-    // starts. Ask Docker for the networks on the command line, so that the command also finds unused Docker networks.
+    // A Docker network may have been saved without its name. Query Docker for the names on the command line, so that
+    // the command finds those networks, too.
     if is_root() {
-        names.into_iter().flatten().for_each(|name| docker_driver::learn_name(runtime, name));
+        for wanted in names.into_iter().flatten() {
+            docker_driver::learn_names(runtime, |name| name == wanted);
+        }
     }
 
     match command {

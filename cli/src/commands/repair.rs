@@ -63,6 +63,9 @@ pub(super) fn repair_containers(
     // Fetch the names and ports of Docker's containers. A real repair fetches them for all containers, because Docker
     // does not notify its driver of a rename.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
+    if !dry_run {
+        docker_driver::learn_names(runtime, |_| true);
+    }
     let mut host_text = String::new();
     // Repair host-wide problems, such as stale firewall rules, only if no single network is selected.
     let host_changes = if network.is_some() {

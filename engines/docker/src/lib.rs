@@ -35,7 +35,7 @@ use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 pub use messages::DRIVER;
 use messages::{NetworkSettings, parse};
-pub use network::{learn_name, remove_forgotten};
+pub use network::{learn_names, remove_forgotten};
 use networks::connect::mistakes::missing_cluster_advice;
 use networks::ingress;
 use serde_json::{Value, json};
@@ -96,7 +96,7 @@ fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
         // After a boot, recreate the links of ingress networks, which publish ports even without local containers.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
-        "NetworkDriver.CreateNetwork" => network::join_ingress(runtime, &parse(request)?),
+        "NetworkDriver.CreateNetwork" => network::announce(runtime, &parse(request)?),
         "NetworkDriver.Join" => container::describe_joined(runtime, &parse(request)?),
         _ => Ok(()),
     }

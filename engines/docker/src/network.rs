@@ -1,7 +1,7 @@
 //! Handles `CreateNetwork` and `DeleteNetwork`, and fetches a network's name, which only Docker's API reports.
 //!
-//! `CreateNetwork` saves the network without a name. The function `complete` adds the name later, usually when the
-//! first container starts. Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
+//! `CreateNetwork` saves the network without a name. The function `complete` adds the name as soon as Docker
+//! lists the network. Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -204,22 +204,24 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Makes this host publish the ingress ports of a new network even before it has a local container. Call this after
-/// responding to `CreateNetwork`.
+/// Advertises a new network with its options to the cluster, and lets this host publish the network's ingress ports.
+/// Call this after responding to `CreateNetwork`: until then, Docker's API does not report the network's name.
 ///
 /// # Errors
-/// If Docker does not report the network's name, or the links cannot be created. The first container's start then
-/// retries.
-pub(crate) fn join_ingress(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
+/// If Docker does not report the name, the network conflicts with another one, or the links cannot be created. The
+/// first container's start then retries, and shows the error to the user.
+pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<(), Error> {
     let Some(network) = saved::read::<DockerNetwork>(&saved::path(&request.id))? else { return Ok(()) };
-    if !ingress::has_ingress(&network.to_cni(&runtime.config_dir)?) {
-        return Ok(());
-    }
     // Poll, because Docker does not notify the driver when it has finished creating the network.
     try_wait_until(CREATION_TIME, CREATION_INTERVAL, || {
         Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
     })?;
-    ingress::join(runtime, &complete(runtime, network)?)
+
+    let network = complete(runtime, network)?;
+    if ingress::has_ingress(&network) {
+        ingress::join(runtime, &network)?;
+    }
+    Ok(())
 }
 
 /// `DeleteNetwork`: removes a network. Sandboxes that `cnm connect` added are disconnected, because Docker deletes the
@@ -363,14 +365,14 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     Ok(cni)
 }
 
-/// Saves the name of the Docker network called `name`, which the driver otherwise learns only from the first container.
-/// Without the name, `cnm` would not find the network, and would allow a duplicate. Ignores errors, because Docker may
-/// be stopped.
-pub fn learn_name(runtime: &Runtime, name: &str) {
+/// Fetches and saves the names of Docker networks that have none yet, if `is_wanted` accepts the name. The name is
+/// missing for a moment after `docker network create`, and in unused networks of versions before 0.4.0. Ignores errors,
+/// because Docker may be stopped.
+pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
     let unnamed =
         saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());
     for network in unnamed {
-        if api::network(&network.id, api::TIMEOUT).is_ok_and(|info| info.is_some_and(|info| info.name == name)) {
+        if api::network(&network.id, api::TIMEOUT).is_ok_and(|info| info.is_some_and(|info| is_wanted(&info.name))) {
             let _ = complete(runtime, network);
         }
     }
