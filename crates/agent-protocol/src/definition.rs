@@ -7,10 +7,13 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{Difference, LinkSettings, Vni};
+use crate::{Check, Difference, LinkSettings, Vni};
+
+/// The entries of `options` that restrict who can reach an overlay's containers.
+const SAFETY_OPTIONS: [&str; 4] = ["icc", "isolate", "gatewayModeIPv4", "gatewayModeIPv6"];
 
 /// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OverlayDefinition {
     /// The network's name.
@@ -49,6 +52,10 @@ pub struct OverlayDefinition {
     /// host-specific flags, or by version 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
+    /// When the network was created on the defining host (Unix time). The agents compare it with the time of a removal.
+    // COMPAT(0.3.0): versions before 0.4.0 omit the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<u64>,
 }
 
 /// The program that has created a network.
@@ -82,23 +89,72 @@ pub struct CreateFlags {
 impl OverlayDefinition {
     /// Creates a definition from link settings, without an MTU or further options.
     #[must_use]
-    pub fn new(vni: Vni, definition: &LinkSettings) -> Self {
-        let LinkSettings { name, port, subnets, encrypted, .. } = definition.clone();
-        let host_prefixes = BTreeMap::new();
+    pub fn new(vni: Vni, settings: &LinkSettings) -> Self {
+        Self::default().with_links(vni, settings)
+    }
+
+    /// Replaces the settings that a network's links show, except the MTU.
+    #[must_use]
+    pub fn with_links(self, vni: Vni, settings: &LinkSettings) -> Self {
+        let LinkSettings { name, port, subnets, encrypted, mtu: _ } = settings.clone();
+        Self { name, vni, port, subnets, encrypted, ..self }
+    }
+
+    /// Replaces the settings that the plugin reports in a request. The others are only known from `network create`.
+    #[must_use]
+    pub fn with_check(self, check: &Check) -> Self {
         Self {
-            name,
-            vni,
-            port,
-            mtu: None,
-            subnets,
-            host_prefixes,
-            encrypted,
-            ingress: false,
-            internal: None,
-            options: None,
-            version: None,
-            creator: None,
+            host_prefixes: check.host_prefixes.clone(),
+            ingress: check.ingress,
+            internal: check.internal.or(self.internal),
+            ..self.with_links(check.vni, &check.definition)
         }
+    }
+
+    /// Whether the definition comes from `network create` of cnm, podman or Docker, with version 0.3.0 or later. A
+    /// hand-written file, in contrast, can be edited or deleted without notifying the agent.
+    #[must_use]
+    pub const fn is_from_command(&self) -> bool {
+        self.options.is_some()
+    }
+
+    /// Returns the first difference that forbids connecting the containers of two hosts: either their packets would not
+    /// arrive, or one host lacks a protection of the other. Other settings can be changed on one host after the other.
+    #[must_use]
+    pub fn conflict(&self, other: &Self) -> Option<Difference> {
+        self.link_conflict(other)
+            .or_else(|| Difference::of_values("option `internal`", &self.is_internal()?, &other.is_internal()?))
+            .or_else(|| Difference::of_maps("option", "the default", &self.safety_options()?, &other.safety_options()?))
+    }
+
+    /// Returns the first difference with which packets between two hosts would not arrive. Subnets only have to
+    /// overlap, so that they can be enlarged.
+    #[must_use]
+    pub fn link_conflict(&self, other: &Self) -> Option<Difference> {
+        let difference = Difference::of_values("name", &self.name, &other.name)
+            .or_else(|| Difference::of_values("VNI", &self.vni, &other.vni))
+            .or_else(|| Difference::of_values("port", &self.port, &other.port))
+            .or_else(|| Difference::of_values("option `encrypted`", &self.encrypted, &other.encrypted));
+        if difference.is_some() || (self.all_subnets_overlap(other) && other.all_subnets_overlap(self)) {
+            return difference;
+        }
+        Difference::of_lists("subnet", self.subnets.iter(), other.subnets.iter())
+    }
+
+    fn all_subnets_overlap(&self, other: &Self) -> bool {
+        self.subnets.iter().all(|here| other.subnets.iter().any(|there| here.contains(there) || there.contains(here)))
+    }
+
+    fn safety_options(&self) -> Option<BTreeMap<String, String>> {
+        let mut options = self.options.clone()?;
+        options.retain(|name, _| SAFETY_OPTIONS.contains(&name.as_str()));
+        Some(options)
+    }
+
+    /// Whether `other` is internal or encrypted, and this definition is not.
+    #[must_use]
+    pub fn lacks_protection_of(&self, other: &Self) -> bool {
+        (other.encrypted && !self.encrypted) || (other.is_internal() == Some(true) && self.is_internal() == Some(false))
     }
 
     /// Returns the first setting in which `self` ("here") differs from `other` ("there"). A setting that is unknown in
@@ -120,6 +176,7 @@ impl OverlayDefinition {
             options,
             version: _,
             creator: _,
+            created: _,
         } = self;
         Difference::of_values("VNI", vni, &other.vni)
             .or_else(|| Difference::of_values("port", port, &other.port))

@@ -181,6 +181,10 @@ pub struct Check {
     /// connected.
     #[serde(default)]
     pub claim: bool,
+    /// Whether the container is already connected, as for CNI's CHECK and for a repair. The agent then accepts settings
+    /// that contradict the cluster's definition, so that the container's firewall rules can still be restored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub connected: bool,
     /// Whether ports of containers are published on every host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ingress: bool,
@@ -216,6 +220,24 @@ pub enum LocalSource {
 }
 
 impl Check {
+    /// Creates a request that only checks the network's link settings and this host's tunnel address.
+    #[must_use]
+    pub const fn new(vni: Vni, definition: LinkSettings, local: IpAddr) -> Self {
+        Self {
+            vni,
+            definition,
+            local,
+            local_source: None,
+            host_subnets: Vec::new(),
+            host_prefixes: BTreeMap::new(),
+            requested: BTreeSet::new(),
+            claim: false,
+            connected: false,
+            ingress: false,
+            internal: None,
+        }
+    }
+
     /// Returns the host subnets that the configuration sets explicitly. The agent must not replace them.
     #[must_use]
     pub fn fixed_subnets(&self) -> Vec<IpNet> {

@@ -100,6 +100,7 @@ impl Check<'_> {
             host_prefixes: self.divided().iter().copied().collect(),
             requested: requested.into_iter().collect(),
             claim: is_add,
+            connected: request.command == Command::Check,
             ingress: self.ingress,
             internal: Some(self.internal),
         }))

@@ -5,7 +5,9 @@
 //! agents distribute the definitions to every host. Each host also claims (reserves) host subnets: the ranges of the
 //! overlay's subnets from which it assigns addresses.
 
+use std::fs;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use agent_protocol::{CreateFlags, Creator, Difference, OverlayDefinition, Request, VXLAN_PORT};
 use cni::Error;
@@ -98,7 +100,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 /// Fills in each subnet's default `hostPrefix`, the prefix length of its host subnets. A definition without `options`
 /// stays unchanged: it comes from a hand-written file, or from a version before 0.3.0.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
-    if network.options.is_none() {
+    if !network.is_from_command() {
         return network;
     }
     for subnet in &network.subnets {
@@ -211,14 +213,19 @@ pub fn define(network: &NetworkConfig) {
         let is_changed = current.difference(&new).is_some() || current.mtu != new.mtu;
         current.version.unwrap_or_default().saturating_add(is_changed.into())
     });
-    send(network, OverlayDefinition { version: Some(version), ..new });
+    send(network, OverlayDefinition { version: Some(version), created: unix_time(SystemTime::now()), ..new });
 }
 
 /// Advertises a network that this host had before its agent was started.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {
-        send(network, overlay);
+        let written = fs::metadata(&network.file).and_then(|file| file.modified());
+        send(network, OverlayDefinition { created: written.ok().and_then(unix_time), ..overlay });
     }
+}
+
+fn unix_time(time: SystemTime) -> Option<u64> {
+    Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
 fn send(network: &NetworkConfig, overlay: OverlayDefinition) {
@@ -277,8 +284,7 @@ pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
         ingress,
         internal: Some(is_internal(network)),
         options: (network.metadata.origin != Origin::Other).then(|| cluster_options(&network.metadata.options)),
-        version: None,
-        creator: None,
+        ..OverlayDefinition::default()
     })
 }
 

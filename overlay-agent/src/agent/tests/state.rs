@@ -13,18 +13,9 @@ use crate::agent::simulation::{Simulation, address, network_name, simulate, subn
 /// Asks for the host subnets of a host, as ADD does.
 async fn claim(simulation: &Simulation, host: usize) -> BTreeSet<IpNet> {
     let (name, subnets) = (network_name(VNI), BTreeSet::from([subnet(VNI)]));
-    let check = Check {
-        vni: VNI,
-        definition: LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false },
-        local: address(host),
-        local_source: None,
-        host_subnets: Vec::new(),
-        host_prefixes: BTreeMap::from([(subnet(VNI), 24)]),
-        requested: BTreeSet::new(),
-        claim: true,
-        ingress: false,
-        internal: None,
-    };
+    let settings = LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false };
+    let host_prefixes = BTreeMap::from([(subnet(VNI), 24)]);
+    let check = Check { host_prefixes, claim: true, ..Check::new(VNI, settings, address(host)) };
     match simulation.ask(host, Request::Check(check)).await {
         Response::Accepted { host_subnets: Some(own), .. } => own.subnets.into_iter().collect(),
         response => panic!("{response:?}"),

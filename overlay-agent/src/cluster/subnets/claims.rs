@@ -119,17 +119,7 @@ impl Claims {
         competition: &Competition<'_>,
     ) -> Result<bool, Exhausted> {
         let before = self.get(check.vni).cloned();
-        // Update the definition from the request, but keep the fields that only the network's creator reports.
-        let network = OverlayDefinition {
-            mtu: before.as_ref().and_then(|claim| claim.network.mtu),
-            creator: before.as_ref().and_then(|claim| claim.network.creator.clone()),
-            version: before.as_ref().and_then(|claim| claim.network.version),
-            options: before.as_ref().and_then(|claim| claim.network.options.clone()),
-            host_prefixes: check.host_prefixes.clone(),
-            ingress: check.ingress,
-            internal: check.internal.or_else(|| before.as_ref()?.network.internal),
-            ..OverlayDefinition::new(check.vni, &check.definition)
-        };
+        let network = before.clone().map(|claim| claim.network).unwrap_or_default().with_check(check);
         let claim = self.define(network, competition.unix_time);
 
         let fixed = check.fixed_subnets();
@@ -360,24 +350,9 @@ mod tests {
     fn a_host_subnet_is_used_a_second_after_its_announcement_and_lost_to_an_earlier_claim() {
         let subnet: IpNet = "10.94.0.0/16".parse().unwrap();
         let [preferred, next]: [IpNet; 2] = ["10.94.7.0/24", "10.94.8.0/24"].map(|subnet| subnet.parse().unwrap());
-        let check = Check {
-            vni: 94,
-            definition: LinkSettings {
-                name: "web".into(),
-                port: 4789,
-                mtu: 1450,
-                subnets: [subnet].into(),
-                encrypted: false,
-            },
-            local: [192, 0, 2, 7].into(),
-            local_source: None,
-            host_subnets: Vec::new(),
-            host_prefixes: [(subnet, 24)].into(),
-            requested: BTreeSet::new(),
-            claim: true,
-            ingress: false,
-            internal: None,
-        };
+        let settings =
+            LinkSettings { name: "web".into(), port: 4789, mtu: 1450, subnets: [subnet].into(), encrypted: false };
+        let check = Check { host_prefixes: [(subnet, 24)].into(), ..Check::new(94, settings, [192, 0, 2, 7].into()) };
         let usage = Usage { local: None, admitted: 0, cluster: ClusterAddresses::Hosts(Vec::new()) };
         let (mut claims, mut rivals, start) = (Claims::default(), KnownHosts::default(), Instant::now());
 

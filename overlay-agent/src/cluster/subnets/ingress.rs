@@ -64,20 +64,8 @@ mod tests {
             (&[("10.0.0.0/8", 29)], &["10.0.0.0/29"], None),
             (&[("10.94.0.0/16", 24)], &[], None),
         ] {
-            let network = OverlayDefinition {
-                name: "web".into(),
-                vni: 94,
-                port: 4789,
-                mtu: None,
-                subnets: Default::default(),
-                host_prefixes: divided.iter().map(|(subnet, prefix)| (subnet.parse().unwrap(), *prefix)).collect(),
-                encrypted: false,
-                ingress: true,
-                internal: None,
-                options: None,
-                version: None,
-                creator: None,
-            };
+            let host_prefixes = divided.iter().map(|(subnet, prefix)| (subnet.parse().unwrap(), *prefix)).collect();
+            let network = OverlayDefinition { host_prefixes, ingress: true, ..OverlayDefinition::default() };
             let subnets = subnets.iter().map(|subnet| (subnet.parse().unwrap(), Some(1))).collect();
             let ingress = ingress_subnet(&Claim { network, subnets }).map(|subnet| subnet.to_string());
             assert_eq!(ingress.as_deref(), expected, "{divided:?}");

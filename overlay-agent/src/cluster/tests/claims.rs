@@ -19,16 +19,9 @@ pub(super) fn check_request(lab: &Lab, host: usize) -> Check {
     let mut definition = definition(7);
     definition.subnets = BTreeSet::from([subnet]);
     Check {
-        vni: 7,
-        definition,
-        local: lab.hosts[host].address.ip(),
-        local_source: None,
-        host_subnets: vec![],
-        host_prefixes: BTreeMap::from([(subnet, 26)]),
-        requested: BTreeSet::new(),
+        host_prefixes: [(subnet, 26)].into(),
         claim: true,
-        ingress: false,
-        internal: None,
+        ..Check::new(7, definition, lab.hosts[host].address.ip())
     }
 }
 
@@ -278,10 +271,8 @@ async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
         host_prefixes: [("10.7.0.0/16".parse().unwrap(), 26)].into(),
         encrypted: true,
         ingress: true,
-        internal: None,
-        options: None,
-        version: None,
         creator: Some(agent_protocol::Creator::Docker),
+        ..OverlayDefinition::default()
     };
     lab.agent(0).define_network(network.clone());
     lab.run(SECOND).await;

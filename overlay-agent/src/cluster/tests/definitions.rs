@@ -86,20 +86,7 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     let own: IpAddr = "192.0.2.4".parse().unwrap();
     let part: IpNet = "10.3.0.0/16".parse().unwrap();
     let mut check = async |vni, definition: &LinkSettings, part: IpNet, local| {
-        let definition = definition.clone();
-        let (host_prefixes, requested) = Default::default();
-        let check = Check {
-            vni,
-            definition,
-            local,
-            local_source: None,
-            host_subnets: vec![part],
-            host_prefixes,
-            requested,
-            claim: false,
-            ingress: false,
-            internal: None,
-        };
+        let check = Check { host_subnets: vec![part], ..Check::new(vni, definition.clone(), local) };
         match agent.admit(&check, Duration::ZERO).await {
             Admission::Accepted(_) => Ok(()),
             Admission::Refused(problem) => Err(problem.msg),

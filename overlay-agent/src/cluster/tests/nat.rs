@@ -52,20 +52,7 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
     assert!(problems.iter().any(|problem| problem.msg.contains("(192.168.1.2) is behind NAT")), "{problems:?}");
 
     for host in hosts {
-        let network = OverlayDefinition {
-            name: "network7".into(),
-            vni: 7,
-            port: 4789,
-            mtu: None,
-            subnets: definition(7).subnets,
-            host_prefixes: BTreeMap::new(),
-            encrypted: true,
-            ingress: false,
-            internal: None,
-            options: None,
-            version: None,
-            creator: None,
-        };
+        let network = OverlayDefinition { encrypted: true, ..OverlayDefinition::new(7, &definition(7)) };
         lab.agent(host).define_network(network);
         assert!(lab.agent(host).needs_tunnel_address());
     }

@@ -89,6 +89,7 @@ fn request_and_responses_match_agent_protocol() {
         host_prefixes: [(subnet, 24)].into(),
         requested: ["10.94.9.9".parse().unwrap()].into(),
         claim: true,
+        connected: false,
         ingress: true,
         internal: Some(false),
     });
