@@ -22,6 +22,8 @@ pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 pub struct LocalNetwork {
     /// The settings that must be the same on all hosts.
     pub definition: LinkSettings,
+    /// Whether routing rules cut the containers off from other networks.
+    pub is_internal: bool,
     /// Source address of this host's VXLAN packets (VXLAN tunnel endpoint).
     pub vtep: IpAddr,
     /// The endpoints on this host, including the host's own gateway.

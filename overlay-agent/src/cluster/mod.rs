@@ -294,7 +294,8 @@ impl Cluster {
     async fn visit(&mut self, check: &Check) -> bool {
         let Check { vni, definition, local, .. } = check;
         if !self.subscriptions.networks.contains_key(vni) {
-            let network = LocalNetwork { definition: definition.clone(), vtep: *local, endpoints: BTreeMap::new() };
+            let definition = definition.clone();
+            let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
             if let Err(error) = self.subscriptions.visit(*vni, network, &self.members).await {
                 debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
             }

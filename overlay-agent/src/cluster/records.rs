@@ -127,6 +127,9 @@ pub(crate) struct NetworkRecord {
     /// The network's definition on the host.
     #[serde(flatten)]
     pub(super) definition: LinkSettings,
+    /// Whether the host's kernel has the routing rules of an internal network.
+    // COMPAT(0.3.0): versions before 0.4.0 omit the field.
+    pub(super) internal: Option<bool>,
     /// The host's tunnel address.
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network. They show which host subnet it uses.

@@ -205,6 +205,7 @@ impl Subscriptions {
         let records = self.local().map(|(vni, Subscription { local, gossip, .. })| {
             let record = NetworkRecord {
                 definition: local.definition.clone(),
+                internal: Some(local.is_internal),
                 vtep: local.vtep,
                 gateways: local.gateways().collect(),
                 generation: gossip.generation(),

@@ -256,7 +256,7 @@ mod tests {
         let definition =
             LinkSettings { name: name.into(), port: 4789, mtu: 1450, subnets: BTreeSet::new(), encrypted: false };
         let endpoints = targets.iter().enumerate().map(endpoint).collect();
-        LocalNetwork { definition, vtep: "192.0.2.1".parse().unwrap(), endpoints }
+        LocalNetwork { definition, is_internal: false, vtep: "192.0.2.1".parse().unwrap(), endpoints }
     }
 
     fn remote(targets: &[&str]) -> RemoteNetwork {

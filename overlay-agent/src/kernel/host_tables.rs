@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
-use model::{ENCRYPTED_UNDERLAY, Kernel as _, KernelError, Link, Netns, Vxlan};
+use model::{ENCRYPTED_UNDERLAY, Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
 use netfilter::HostFirewall;
 use netlink::{Netlink, Refusal};
 
@@ -35,6 +35,8 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     fn links(&mut self) -> Result<Vec<Link>, KernelError>;
     /// Lists all addresses, each with the index of its link.
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
+    /// Lists the policy routing rules.
+    fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
     /// Lists all forwarding and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
     /// Changes entries, and returns one error message for each change that is refused.
@@ -73,6 +75,10 @@ impl HostTables for KernelTables {
 
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError> {
         self.linux.all_addresses(Netns::Host)
+    }
+
+    fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError> {
+        self.linux.rules()
     }
 
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError> {

@@ -241,6 +241,6 @@ impl OverlayTables {
     }
 
     fn read_links(&mut self, entries: Vec<ListedEntry>) -> Result<Tables, KernelError> {
-        Ok(Tables { links: self.host.links()?, addresses: self.host.addresses()?, entries })
+        Ok(Tables { links: self.host.links()?, addresses: self.host.addresses()?, rules: self.host.rules()?, entries })
     }
 }

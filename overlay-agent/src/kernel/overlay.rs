@@ -5,18 +5,19 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use linux::neighbour::{BROADCAST, Entry, ListedEntry};
-use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, Vxlan, network_group};
+use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, network_group};
 
 use crate::host::is_tunnel_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
-/// A snapshot of the kernel's links, addresses, and forwarding and neighbour entries.
+/// A snapshot of the kernel's links, addresses, routing rules, and forwarding and neighbour entries.
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) links: Vec<Link>,
     /// The addresses of links, with the index of the link.
     pub(super) addresses: Vec<(u32, IpNet)>,
     pub(super) entries: Vec<ListedEntry>,
+    pub(super) rules: Vec<RoutingRule>,
 }
 
 /// The indexes of an overlay's VXLAN device and bridge.
@@ -48,6 +49,7 @@ pub(super) struct Overlay<'a> {
     pub(super) entries: Vec<&'a ListedEntry>,
     /// The addresses of the bridge.
     gateways: Vec<IpNet>,
+    is_internal: bool,
 }
 
 /// Returns the VXLAN settings of a link, if cnm has created it for a network whose endpoints a control plane
@@ -83,7 +85,9 @@ impl Tables {
         let ports =
             containers.map(|link| (link.index, Port { link, addresses: OwnerTag::addresses(&link.alias) })).collect();
         let gateways = self.addresses.iter().filter(|(link, _)| *link == bridge.index).map(|(_, net)| *net).collect();
-        Some(Overlay { name, vxlan, device, bridge, ports, entries, gateways })
+        // cnm creates routing rules only for internal networks.
+        let is_internal = self.rules.iter().any(|rule| rule.belongs_to(name));
+        Some(Overlay { name, vxlan, device, bridge, ports, entries, gateways, is_internal })
     }
 }
 
@@ -104,6 +108,7 @@ impl Overlay<'_> {
                 // The network is encrypted if its VXLAN packets are sent from the host's WireGuard address.
                 encrypted: is_tunnel_address(self.vxlan.local),
             },
+            is_internal: self.is_internal,
             vtep: self.vxlan.local,
             endpoints: self.endpoints(),
         }

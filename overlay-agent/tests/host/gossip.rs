@@ -27,7 +27,7 @@ async fn start(host: u8) -> Cluster {
         let addresses = [IpAddr::from([10, 7, host, number])].into();
         (Mac([2, 0, 0, 0, host, number]), Endpoint { addresses, names: vec!["web".into()], ..Endpoint::default() })
     });
-    let network = LocalNetwork { definition, vtep: address.ip(), endpoints: endpoints.collect() };
+    let network = LocalNetwork { definition, is_internal: false, vtep: address.ip(), endpoints: endpoints.collect() };
     cluster.publish(&BTreeMap::from([(7, network)])).await.expect("the port is open");
     cluster
 }

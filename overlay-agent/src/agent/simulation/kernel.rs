@@ -11,7 +11,7 @@ use agent_protocol::VXLAN_PORT;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use linux::neighbour::{self, BROADCAST, Entry, ListedEntry, Origin};
-use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, Vxlan, network_group};
+use model::{Flood, KernelError, Link, LinkKind, Mac, Owner, PortFlags, RoutingRule, Vxlan, network_group};
 use nix::libc::{
     AF_BRIDGE, AF_INET, NDA_DST, NDA_LLADDR, NUD_NOARP, NUD_PERMANENT, RTM_DELLINK, RTM_DELNEIGH, RTM_NEWLINK,
     RTM_NEWNEIGH,
@@ -325,6 +325,10 @@ impl HostTables for Kernel {
         // The simulation has no underlay link, so the tunnel address gets an unused interface index.
         let all = gateways.chain([(u32::MAX, state.vtep())]);
         Ok(all.map(|(link, ip)| (link, IpNet::new(ip, 16).unwrap())).collect())
+    }
+
+    fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError> {
+        Ok(Vec::new())
     }
 
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError> {

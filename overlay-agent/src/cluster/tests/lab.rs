@@ -91,6 +91,7 @@ impl Lab {
         let vtep = self.hosts[host].address.ip();
         let network = self.hosts[host].local.entry(vni).or_insert_with(|| LocalNetwork {
             definition: definition(vni),
+            is_internal: false,
             vtep,
             endpoints: BTreeMap::new(),
         });
