@@ -205,13 +205,7 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
-        let work = match request.request {
-            Request::Drain { .. } => Work::LocalPorts,
-            // `cnm network rm` has deleted the state file that reserves this host's subnets in the network. A full
-            // update notices the missing file, and releases the subnets.
-            Request::Forget { .. } => Work::Everything,
-            _ => Work::Nothing,
-        };
+        let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
         self.process.note_ingress(&request.request);
         self.respond(request, Instant::now()).await;
         work

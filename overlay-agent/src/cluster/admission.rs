@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use agent_protocol::{Check, HostSubnets};
+use ipnet::IpNet;
 use system::message::short_list;
 
-use super::compatibility;
 use super::members::Members;
-use super::problems::find_covered_host;
+use super::problems::{find_covered_host, same_vtep};
 use super::records::{KnownHost, Member};
 use super::subnets::claims::{Claims, Exhausted};
 use super::subnets::usage::Usage;
@@ -36,25 +36,50 @@ pub enum Admission {
     Accepted(Option<HostSubnets>),
 }
 
-/// Checks a network for conflicts with other hosts. It fails if another host has different settings, has the same
-/// tunnel address, or has an underlay address inside the network's subnets. It also fails if another host uses an
-/// address range that this host's configuration sets explicitly.
+/// Checks that a network agrees with the cluster's definition, and that no other host uses this host's tunnel address
+/// or an address range that this host's configuration sets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
-    compatibility::check(check, members.other_machines())?;
+    let Check { vni, definition, local, .. } = check;
+    if !check.connected {
+        members.decide(&definition.name).check(check)?;
+    }
     // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
     // only a new network: an existing network already has the route, so refusing would not help.
-    if !members.this.networks.contains_key(&check.vni)
-        && let Some(problem) = find_covered_host(check.vni, &check.definition, members)
-    {
+    let is_new = !members.this.networks.contains_key(vni);
+    if is_new && let Some(problem) = find_covered_host(*vni, definition, members) {
         return Err(problem);
     }
 
-    for subnet in check.fixed_subnets() {
-        if let Some(host) = claims.earlier_claimant(check.vni, subnet, &members.competition()) {
-            return Err(compatibility::same_subnet(check, &host.name, subnet));
+    let fixed = check.fixed_subnets();
+    for (host, network) in
+        members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
+    {
+        if is_new && network.definition.name != definition.name {
+            let what =
+                format!("the name is {} on this host and {} on {host}", definition.name, network.definition.name);
+            return Err(network_problem(*vni, &definition.name, host, &what, "use the same name, or another `vni`"));
+        }
+        if network.vtep == *local {
+            return Err(same_vtep(*vni, &definition.name, host, *local));
+        }
+        if let Some(subnet) = fixed.iter().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
+            return Err(same_subnet(check, host, *subnet));
+        }
+    }
+    for subnet in fixed {
+        if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
+            return Err(same_subnet(check, &host.name, subnet));
         }
     }
     Ok(())
+}
+
+/// Returns the problem that this host and another host assign addresses from the same range.
+fn same_subnet(check: &Check, host: &str, subnet: IpNet) -> Problem {
+    let what = format!("{host} assigns addresses from {subnet}, too");
+    let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; \
+                  otherwise, install the same version of the plugins and of overlay-agent on this host";
+    network_problem(check.vni, &check.definition.name, host, &what, advice)
 }
 
 /// Refuses a static IP address that an endpoint on another host uses. That host may have just failed, which would free

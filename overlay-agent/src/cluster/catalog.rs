@@ -1,90 +1,118 @@
-//! The catalog of the cluster's networks: for each name, the latest definition or a record of its removal. Every host
-//! stores all entries, so a definition is still known when the hosts that created the network are gone.
+//! The catalog: for each name, the cluster's definition of the overlay or a record of its removal. A definition
+//! consists of the subnets and the options that must be the same on all hosts.
 //!
-//! A definition consists of an overlay's subnets and the options that must be the same on all hosts.
+//! Every host stores all entries and may write any of them. If two entries have the same name, the higher `revision`
+//! wins. Each change raises the revision by a step of its own size. So if two hosts change an entry without seeing each
+//! other, replacing a network wins over joining it, and joining wins over removing.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use agent_protocol::OverlayDefinition;
 use serde::{Deserialize, Serialize};
 
+use super::records::CLAIM_LIFETIME;
 use crate::clock::unix_time;
+use crate::host::HostId;
 
-/// How long the entry of a removed network is kept, in seconds.
-const REMOVAL_LIFETIME: u64 = 30 * 24 * 3600;
+/// How many removals are kept, however old they are.
+const MAX_REMOVALS: usize = 500;
 
 /// The latest definition or removal of each network, by the network's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// The definition or removal of one network. Of two entries for the same name, the later entry wins. At equal times,
-/// the derived `Ord` lets a definition win over a removal.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// The definition or removal of one network. Of two entries, the greater one wins, so the order of the fields matters.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// When the entry was written (Unix time). Always later than the entry that it replaces, even if the hosts' clocks
-    /// differ.
-    changed: u64,
+    /// 0 until the writing host has met another host, so that a newcomer's entry loses to the cluster's entry.
+    #[serde(rename = "changed")]
+    pub(super) revision: u64,
+    /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
+    // COMPAT(0.3.0): that version omits this field and `removal`, and uses the Unix time as the revision.
+    pub(super) written: Option<Reverse<u64>>,
     /// The definition, or `None` if the network was removed.
-    network: Option<OverlayDefinition>,
+    pub(super) network: Option<OverlayDefinition>,
+    pub(super) removal: Option<Removal>,
 }
 
-/// How well a network's settings protect its containers. If two hosts define a network differently, the safer
-/// definition wins even if it is older. `is_internal` counts more than `is_encrypted`.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Safety {
-    is_internal: bool,
-    is_encrypted: bool,
+/// The details of a network's removal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Removal {
+    /// The definition that the cluster had until the removal.
+    pub(super) network: OverlayDefinition,
+    /// The members that may still have had the network. For 30 days, they may put it back into the catalog.
+    pub(super) exempt: BTreeSet<HostId>,
 }
 
-pub(super) fn safety(network: &OverlayDefinition) -> Safety {
-    Safety { is_internal: network.is_internal() == Some(true), is_encrypted: network.encrypted }
+/// A change of an entry.
+pub(super) enum Edit {
+    /// A host has removed the network.
+    Remove(Removal),
+    /// A host has the network with the cluster's settings, or has created a network whose name is new.
+    Join(OverlayDefinition),
+    /// A host has created the network again with other settings, or after a removal.
+    Replace(OverlayDefinition),
+}
+
+impl Entry {
+    /// Returns the definition, if `network create` of a current version has written it. Any other entry may be stale.
+    pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
+        self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
+    }
+
+    /// Whether this entry is a removal that also applies to `network` on `host`, although that host has not removed it.
+    pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
+        let Self { written: Some(Reverse(removed)), removal: Some(removal), .. } = self else { return false };
+        let is_exempt = host.is_some_and(|id| removal.exempt.contains(&id)) && unix_time() < removed + CLAIM_LIFETIME;
+        network.is_from_command() && network.created.unwrap_or_default() < *removed && !is_exempt
+    }
 }
 
 impl Catalog {
-    /// Returns the definition of the network `name`, unless the network was removed.
-    pub(super) fn get(&self, name: &str) -> Option<&OverlayDefinition> {
-        self.0.get(name)?.network.as_ref()
-    }
-
-    /// Stores `network` as the newest definition of `name`. `None` records that the network was removed.
-    pub(super) fn set(&mut self, name: &str, network: Option<OverlayDefinition>) {
-        let changed = self.0.get(name).map_or(0, |entry| entry.changed.saturating_add(1)).max(unix_time());
-        self.0.insert(name.to_owned(), Entry { changed, network });
-    }
-
-    /// Adds a network that exists on this host, unless the catalog already defines a network with that name.
-    ///
-    /// When hosts merge their catalogs, the entry with the later timestamp wins. This entry gets no new timestamp, so
-    /// that it cannot override a definition that another host has just written.
-    pub(super) fn keep(&mut self, network: &OverlayDefinition) {
-        let entry = self.0.entry(network.name.clone()).or_insert(Entry { changed: 0, network: None });
-        entry.network.get_or_insert_with(|| network.clone());
-    }
-
-    /// Adds a network that was created while the agent was not running, and whose age is therefore unknown. It replaces
-    /// an existing definition only if it is safer (internal or encrypted), or if both agree and only `network` lists
-    /// its `options`.
-    pub(super) fn add_preexisting(&mut self, network: OverlayDefinition) {
-        let is_replaced = |current: &OverlayDefinition| {
-            let adds_options = current.options.is_none() && network.options.is_some();
-            safety(&network) > safety(current) || (adds_options && current.difference(&network).is_none())
+    /// Changes the entry of a network. `other_hosts` is the number of other hosts that this host knows.
+    pub(super) fn write(&mut self, edit: Edit, other_hosts: usize) {
+        let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
+        let entry = self.0.entry(network.name.clone()).or_default();
+        entry.written = Some(Reverse(unix_time()));
+        entry.revision = match edit {
+            _ if entry.revision == 0 && other_hosts == 0 => 0,
+            Edit::Remove(_) => entry.revision.saturating_add(1),
+            Edit::Join(_) => entry.revision.saturating_add(2),
+            // The step is larger than the joins of all hosts together. The time decides between two replacements.
+            Edit::Replace(_) => entry.revision.saturating_add(10_000).max(unix_time()),
         };
-        if self.get(&network.name).is_some_and(is_replaced) {
-            self.set(&network.name.clone(), Some(network));
-        } else {
-            self.keep(&network);
+        (entry.network, entry.removal) = match edit {
+            Edit::Remove(removal) => (None, Some(removal)),
+            Edit::Join(network) | Edit::Replace(network) => (Some(network), None),
+        };
+    }
+
+    /// Keeps a host that was taken out of the cluster from bringing back any removed network.
+    pub(super) fn end_exemptions(&mut self, host: HostId) {
+        for entry in self.0.values_mut() {
+            if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {
+                entry.revision = entry.revision.saturating_add(1);
+            }
         }
     }
 
-    /// Copies the newer entries of other hosts, and forgets old removals.
+    /// Copies the winning entries of other hosts, and forgets the oldest removals if there are too many.
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             if self.0.get(name).is_none_or(|own_entry| own_entry < entry) {
                 self.0.insert(name.clone(), entry.clone());
             }
         }
-        let now = unix_time();
-        self.0.retain(|_, entry| entry.network.is_some() || now.saturating_sub(entry.changed) < REMOVAL_LIFETIME);
+
+        // A removal on a host that was alone must not affect a cluster that the host joins later.
+        self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
+        let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
+        let newest_first: BTreeSet<_> =
+            removals.map(|(name, entry)| (entry.written.unwrap_or(Reverse(entry.revision)), name.clone())).collect();
+        for (_, name) in newest_first.iter().skip(MAX_REMOVALS) {
+            self.0.remove(name);
+        }
     }
 
     /// Returns the entries that are in none of the other `catalogs`.

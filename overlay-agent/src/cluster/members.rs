@@ -60,7 +60,7 @@ pub struct Members {
     pub(super) catalog: Catalog,
     /// The networks that were removed on this host, each with the cluster's definition at that time. This host may
     /// create them again with other settings.
-    pub(super) removed_here: BTreeMap<String, Option<OverlayDefinition>>,
+    pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
     /// The hosts that were alive at the last call of [`Members::update_alive`].
@@ -215,12 +215,6 @@ impl Members {
     /// changed.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        // A network that this host still has stays in the catalog, even if another host has removed it.
-        for network in self.this.claims.values().map(|claim| &claim.network) {
-            if self.this.has(network) && !self.removed_here.contains_key(&network.name) {
-                self.catalog.keep(network);
-            }
-        }
         let lower = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
         let advertised = self.catalog.without(lower.map(|host| &host.catalog));
 

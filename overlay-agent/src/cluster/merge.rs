@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use model::Mac;
 
-use super::compatibility::{find_other_settings, find_other_vni, is_compatible, most_frequent, same_vtep};
+use super::decision::difference_problem;
+use super::problems::same_vtep;
 use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
@@ -24,12 +25,27 @@ pub(super) struct Merged {
 /// Combines the endpoints of all hosts in a network. `local` is the network's record on `this` host.
 pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
-    let mut problems: Vec<Problem> = other_hosts.iter().filter_map(|host| find_other_vni(vni, name, host)).collect();
+    let mut problems = Vec::new();
     let mut remote = RemoteNetwork::default();
     let mut owners = Owners::default();
 
     owners.add(this, vni);
-    for (host, network) in select_members(vni, local, other_hosts, &mut problems) {
+    let own_copy = this.copy(name).map(|copy| copy.network).unwrap_or_default();
+    for host in other_hosts {
+        let Some(network) = host.networks.get(&vni) else { continue };
+        let Some(copy) = host.copy(&network.definition.name) else { continue };
+        // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
+        if let Some(difference) = own_copy.conflict(&copy.network) {
+            // The module `decision` reports all differences between networks with the same name.
+            if copy.network.name != *name {
+                problems.push(difference_problem(&own_copy, &difference, copy.host, "one of the two hosts"));
+            }
+            continue;
+        }
+        if network.vtep == local.vtep {
+            problems.push(same_vtep(vni, name, copy.host, local.vtep));
+            continue;
+        }
         remote.vteps.insert(network.vtep);
         remote.ingress.extend(network.ingress.map(|addresses| (network.vtep, addresses)));
         owners.add(host, vni);
@@ -53,33 +69,6 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     let count: usize = owners.endpoints.iter().map(|advertised| advertised.record.endpoint.addresses.len()).sum();
     let is_unique = owners.macs.len() == owners.endpoints.len() && owners.addresses.len() == count;
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
-}
-
-/// Selects the other hosts whose containers this host connects to: the hosts whose network settings agree with the
-/// majority. Selects no host if this host's own settings disagree with the majority.
-fn select_members<'a>(
-    vni: Vni,
-    local: &NetworkRecord,
-    other_hosts: &[&'a Member],
-    problems: &mut Vec<Problem>,
-) -> Vec<(&'a Member, &'a NetworkRecord)> {
-    let name = &local.definition.name;
-    let mut members: Vec<(&Member, &NetworkRecord)> =
-        other_hosts.iter().filter_map(|host| Some((*host, host.networks.get(&vni)?))).collect();
-    for (host, network) in &members {
-        problems.extend(find_other_settings(vni, &local.definition, &network.definition, &host.record.name));
-    }
-
-    let definitions = members.iter().map(|(_, network)| &network.definition).chain([&local.definition]);
-    let Some(agreed) = most_frequent(definitions).filter(|agreed| is_compatible(&local.definition, agreed)) else {
-        return Vec::new();
-    };
-
-    members.retain(|(_, network)| is_compatible(&network.definition, agreed));
-    for (host, _) in members.extract_if(.., |(_, network)| network.vtep == local.vtep) {
-        problems.push(same_vtep(vni, name, &host.record.name, local.vtep));
-    }
-    members
 }
 
 /// An endpoint that a host advertises.

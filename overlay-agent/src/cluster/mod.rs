@@ -9,7 +9,7 @@
 
 mod admission;
 mod catalog;
-mod compatibility;
+mod decision;
 mod definitions;
 mod gossip;
 mod known_hosts;
@@ -103,7 +103,7 @@ impl Cluster {
         state: PersistentState,
     ) -> anyhow::Result<Self> {
         let mut claims = Claims::new(state.claims);
-        // Delete the claims that have expired while the agent was not running.
+        // Free the host subnets that have expired while the agent was not running.
         claims.renew(|_| false, unix_time());
         let mut known_hosts = KnownHosts::default();
         state.hosts.into_iter().for_each(|host| known_hosts.insert(host));
@@ -112,6 +112,7 @@ impl Cluster {
         let schedule = Schedule::new();
         let mut members =
             Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
+        members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
@@ -205,8 +206,16 @@ impl Cluster {
 
         subscriptions.retain(members, |_, network| !network.is_visitor);
         if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
-            schedule.request_write();
+            self.advertise_claims();
         }
+        self.complete_catalog();
+    }
+
+    /// Copies this host's claims into the state that it advertises, and requests a write.
+    fn advertise_claims(&mut self) {
+        self.members.this.claims = self.claims.advertised();
+        self.view.is_outdated = true;
+        self.schedule.request_write();
     }
 
     /// Begins to use the claimed host subnets that no other host has contested, and replaces the host subnets that
@@ -228,7 +237,7 @@ impl Cluster {
     async fn write(&mut self) {
         let this = &mut self.members.this;
         let networks = self.subscriptions.records(&self.claims);
-        let claims = self.claims.iter().map(|(vni, claim)| (vni, claim.clone())).collect();
+        let claims = self.claims.advertised();
         self.view.is_outdated |= this.networks != networks || this.claims != claims;
         this.networks = networks;
         this.claims = claims;
@@ -272,15 +281,16 @@ impl Cluster {
             return admission;
         }
 
-        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         if check.claim {
+            let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
             match self.claims.claim(check, &usage, &self.members.competition()) {
-                Ok(true) => self.schedule.request_write(),
+                Ok(true) => self.advertise_admitted(check.vni),
                 Ok(false) => {}
                 Err(exhausted) => return admission::refuse_exhausted(check, &self.members, exhausted),
             }
         }
 
+        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         let admission = admission::decide(check, &self.members, &self.claims, &usage, waited);
         // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
         if check.claim && check.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
@@ -335,7 +345,7 @@ impl Cluster {
     /// Releases the address ranges that this host has reserved in a network, after the network was removed here.
     pub fn release(&mut self, vni: Vni) {
         if self.claims.release(vni) {
-            self.schedule.request_write();
+            self.advertise_claims();
         }
     }
 
@@ -443,7 +453,7 @@ impl Cluster {
         let mut problems = Vec::from_iter(self.view.problems.iter().cloned());
         problems.extend(problems::host_problems(&self.members));
         problems.extend(problems::subnet_problems(&self.members));
-        problems.extend(definitions::problems(&self.members));
+        problems.extend(self.members.this.network_names().iter().flat_map(|name| self.members.decide(name).problems()));
 
         for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);

@@ -160,6 +160,13 @@ pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &M
     })
 }
 
+/// Returns the problem that this host and another host have the same tunnel address.
+pub(super) fn same_vtep(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
+    let advice =
+        "give each host an address of its own, or select another one with `local` in the network configuration";
+    network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
+}
+
 /// Returns the name and the address of a host, or only the address if it is no member.
 fn describe(members: &Members, ip: IpAddr) -> String {
     match members.others().find(|host| host.address.ip() == ip) {

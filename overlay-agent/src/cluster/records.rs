@@ -115,6 +115,12 @@ pub struct KnownHost {
 }
 
 impl KnownHost {
+    /// Returns the settings that the host had for the network `name` before it went down.
+    pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
+        let network = self.claims.values().find(|claim| claim.network.name == name)?.network.clone();
+        Some(HostCopy { host: &self.name, id: self.id, is_down: true, network, links: None })
+    }
+
     /// Returns the host subnets that the host uses, in all networks.
     pub(crate) fn subnets(&self) -> BTreeSet<IpNet> {
         self.claims.values().flat_map(Claim::subnets_in_use).collect()
@@ -236,16 +242,45 @@ impl Member {
         self.endpoints.keys().copied().filter(is_idle).collect()
     }
 
-    /// Whether the network's bridge and VXLAN device exist on the host.
-    pub(super) fn uses(&self, network: &OverlayDefinition) -> bool {
-        self.networks.contains_key(&network.vni)
+    /// Returns the names of the host's networks.
+    pub(super) fn network_names(&self) -> BTreeSet<&String> {
+        let with_links = self.networks.values().map(|record| &record.definition.name);
+        with_links.chain(self.claims.values().map(|claim| &claim.network.name)).collect()
     }
 
-    /// Whether a network certainly still exists on the host. That is true if its links exist. It is also true if `cnm`
-    /// created the network, because `cnm network rm` would have notified the agent. Docker, podman and an administrator
-    /// delete networks without notifying the agent.
-    pub(super) fn has(&self, network: &OverlayDefinition) -> bool {
-        self.uses(network) || matches!(network.creator, Some(Creator::Cnm(_)))
+    /// Returns the host's settings for the network `name`.
+    pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
+        let claimed = self.claims.values().map(|claim| &claim.network).find(|network| network.name == name).cloned();
+        let record = self.networks.iter().find(|(_, record)| record.definition.name == name);
+        let network = match record {
+            None => claimed?,
+            Some((vni, record)) => {
+                let claimed = claimed.unwrap_or_default();
+                // The first ADD creates the links before their addresses and routing rules, so trust the claim.
+                let internal = claimed.is_internal().or(record.internal);
+                let subnets = if claimed.subnets.is_empty() { &record.definition.subnets } else { &claimed.subnets };
+                OverlayDefinition { internal, subnets: subnets.clone(), ..claimed.with_links(*vni, &record.definition) }
+            }
+        };
+        let links = record.map(|(_, record)| &record.definition);
+        Some(HostCopy { host: &self.record.name, id: self.record.id, is_down: false, network, links })
+    }
+}
+
+/// An overlay as one host has it.
+pub(super) struct HostCopy<'a> {
+    pub(super) host: &'a str,
+    pub(super) id: Option<HostId>,
+    pub(super) is_down: bool,
+    pub(super) network: OverlayDefinition,
+    /// The settings of the host's bridge and VXLAN device, which exist while the host has containers in the overlay.
+    pub(super) links: Option<&'a LinkSettings>,
+}
+
+impl HostCopy<'_> {
+    /// Whether the host is known to still have the overlay. An unused hand-written file may have been deleted.
+    pub(super) const fn exists(&self) -> bool {
+        self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }
 }
 

@@ -52,6 +52,7 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
+        down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.
         schedule.remembered = None;
@@ -63,8 +64,9 @@ impl Cluster {
     pub(crate) fn leave(&mut self) -> BTreeSet<IpNet> {
         self.members.this.record.has_left = true;
         self.claims.networks.clear();
-        self.schedule.request_write();
-        self.members.own_subnets()
+        let subnets = self.members.own_subnets();
+        self.advertise_claims();
+        subnets
     }
 
     /// Handles the news that this host was removed from the cluster while it was down. Other hosts may have taken its

@@ -47,6 +47,7 @@ impl Agent<'_> {
             Request::Find { name } => self.describe_network(name),
             Request::Forget { name } => {
                 self.cluster.forget_network(name);
+                self.state.save_claims(&self.cluster);
                 self.state.save_cluster(&self.cluster);
                 self.describe_network(name)
             }

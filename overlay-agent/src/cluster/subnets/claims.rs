@@ -102,8 +102,13 @@ impl Claims {
         self.networks.iter().map(|(vni, own_claim)| (*vni, &own_claim.claim))
     }
 
-    /// Sets the definition of a network, without claiming a host subnet.
+    pub(in crate::cluster) fn advertised(&self) -> BTreeMap<Vni, Claim> {
+        self.iter().map(|(vni, claim)| (vni, claim.clone())).collect()
+    }
+
+    /// Sets the definition of a network, without claiming a host subnet. A claim under its previous VNI ends.
     pub(in crate::cluster) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
+        self.networks.retain(|vni, own_claim| *vni == network.vni || own_claim.claim.network.name != network.name);
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
         let own_claim = self.networks.entry(network.vni).or_insert(OwnClaim { claim, used: unix_time });
         own_claim.claim.network = network;
@@ -119,7 +124,8 @@ impl Claims {
         competition: &Competition<'_>,
     ) -> Result<bool, Exhausted> {
         let before = self.get(check.vni).cloned();
-        let network = before.clone().map(|claim| claim.network).unwrap_or_default().with_check(check);
+        let previous = self.iter().find(|(_, claim)| claim.network.name == check.definition.name);
+        let network = previous.map(|(_, claim)| claim.network.clone()).unwrap_or_default().with_check(check);
         let claim = self.define(network, competition.unix_time);
 
         let fixed = check.fixed_subnets();
@@ -209,17 +215,23 @@ impl Claims {
         settled
     }
 
-    /// Renews the claims in networks with containers, and deletes expired claims. Returns whether any claim has
-    /// expired.
+    /// Renews the claims in networks with containers, and frees expired host subnets. Returns whether any has expired.
     pub(in crate::cluster) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
-        let count = self.networks.len();
+        let mut has_expired = false;
         self.networks.retain(|vni, own_claim| {
             if has_containers(*vni) && own_claim.used + USED_INTERVAL <= unix_time {
                 own_claim.used = unix_time;
             }
-            own_claim.expires() > unix_time
+            if own_claim.expires() > unix_time {
+                return true;
+            }
+            has_expired = true;
+            own_claim.claim.subnets.clear();
+            own_claim.used = unix_time;
+            // A host has a created network until `network rm`, so keep advertising its definition.
+            own_claim.claim.network.is_from_command()
         });
-        self.networks.len() != count
+        has_expired
     }
 
     /// Releases this host's claim in a network. Returns whether there was a claim.

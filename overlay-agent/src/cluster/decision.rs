@@ -1,0 +1,167 @@
+//! Decides what an overlay is. ADD, `network create` and `cnm status` all use this decision.
+//!
+//! Each host that has an overlay advertises its "copy": its own subnets and options. The cluster's definition is the
+//! entry that `network create` has written to the catalog, the list of networks that all hosts replicate. Hand-written
+//! files and older versions write no reliable entry. Only for them, and just after a removal, the copies vote.
+
+use std::cmp::Reverse;
+
+use agent_protocol::{Check, Difference, OverlayDefinition};
+
+use super::catalog::Entry;
+use super::members::Members;
+use super::records::HostCopy;
+use crate::problem::{Problem, network_problem};
+
+/// The cluster's definition of one overlay, and the hosts that have the overlay.
+pub(super) struct Decision<'a> {
+    /// `None` if the cluster has no overlay with this name.
+    pub(super) definition: Option<OverlayDefinition>,
+    pub(super) own: Option<HostCopy<'a>>,
+    /// The copies of the other hosts, including hosts that are down, but without copies of a removed network.
+    pub(super) others: Vec<HostCopy<'a>>,
+    /// Whether this host may change the definition, because it has the network with that definition or has removed it.
+    pub(super) may_replace: bool,
+    pub(super) entry: Entry,
+}
+
+impl Members {
+    /// Finds the cluster's definition of the overlay `name`.
+    pub(super) fn decide(&self, name: &str) -> Decision<'_> {
+        let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
+        let is_valid = |copy: &HostCopy<'_>| !entry.removes(&copy.network, copy.id);
+        let down =
+            self.known.iter().filter(|host| self.replicas.get(host.address).is_none_or(|up| up.record.id != host.id));
+        let copies = self.other_machines().map(|host| host.copy(name)).chain(down.map(|host| host.copy(name)));
+        let others: Vec<HostCopy<'_>> = copies.flatten().filter(is_valid).collect();
+        let own = self.this.copy(name);
+
+        let voters = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
+        let definition = entry.authoritative().or_else(|| vote(voters.collect(), &entry)).cloned();
+        let previous = self.removed_here.get(name).or(own.as_ref().map(|copy| &copy.network));
+        let may_replace =
+            previous.zip(definition.as_ref()).is_some_and(|(old, current)| old.conflict(current).is_none());
+        Decision { definition, own, others, may_replace, entry }
+    }
+}
+
+/// Chooses a definition if the catalog's `entry` cannot decide alone. The first rule that separates two copies decides:
+///
+/// 1. The copy agrees with the entry (unless 0.3.0 wrote the entry), so a newcomer cannot change an existing network.
+/// 2. More hosts have a compatible copy.
+/// 3. The copy is internal, is encrypted, has a higher version, or is more complete.
+fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
+    copies.sort_by_key(|HostCopy { network, .. }| {
+        let completeness = (network.creator.is_some(), network.options.is_some(), !network.subnets.is_empty());
+        (Reverse((network.is_internal() == Some(true), network.encrypted, network.version, completeness)), network)
+    });
+    let mut candidates: Vec<(&OverlayDefinition, usize)> = Vec::new();
+    for copy in copies.iter().filter(|copy| copy.exists()) {
+        match candidates.iter_mut().find(|(network, _)| network.conflict(&copy.network).is_none()) {
+            Some((_, votes)) => *votes += 1,
+            None => candidates.push((&copy.network, 1)),
+        }
+    }
+
+    let listed = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
+    let winner = candidates.into_iter().min_by_key(|(network, votes)| {
+        let is_listed = entry.written.is_some() && listed.is_some_and(|listed| listed.conflict(network).is_none());
+        Reverse((is_listed, *votes))
+    });
+    winner.map(|(network, _)| network).or(entry.network.as_ref()).or(copies.first().map(|copy| &copy.network))
+}
+
+impl Decision<'_> {
+    /// Checks the settings in the plugin's request against the cluster's definition.
+    pub(super) fn check(&self, check: &Check) -> Result<(), Problem> {
+        if let Some(problem) = self.removal_problem() {
+            return Err(problem);
+        }
+        let Some(current) = &self.definition else { return Ok(()) };
+        let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_check(check);
+        let Some(difference) = new.conflict(current) else { return Ok(()) };
+
+        let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
+        let opponent = if self.may_replace {
+            // A change must neither open a protected network nor cut off running containers. The exception is a
+            // `network create` (whose request has no `claim`) that makes the network internal.
+            let cuts_off = check.claim || new.link_conflict(current).is_some();
+            holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
+        } else {
+            holders.next()
+        };
+        if opponent.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
+            return Ok(());
+        }
+        Err(difference_problem(&new, &difference, opponent.map_or(CLUSTER, |copy| copy.host), "this host"))
+    }
+
+    /// Returns a problem if this host still has a network that the cluster has removed.
+    fn removal_problem(&self) -> Option<Problem> {
+        let HostCopy { network, host, .. } =
+            self.own.as_ref().filter(|own| self.entry.removes(&own.network, own.id))?;
+        let what = "the cluster has removed it while this host was no member";
+        let advice = "stop its containers and remove it on this host, too; if you still need it, create it again";
+        Some(network_problem(network.vni, &network.name, host, what, advice))
+    }
+
+    /// Returns the differences between this host's copy and the other hosts' copies, or else the cluster's definition.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let own = self.own.as_ref().filter(|own| own.exists());
+        let Some((own, current)) = own.zip(self.definition.as_ref()) else {
+            return Vec::from_iter(self.removal_problem());
+        };
+        let others = self.others.iter().filter(|other| other.exists() && !other.is_down);
+        let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
+        if problems.is_empty()
+            && let Some(difference) = own.network.conflict(current)
+        {
+            problems.push(difference_problem(&own.network, &difference, CLUSTER, "this host"));
+        }
+        problems.extend(self.removal_problem());
+        problems
+    }
+}
+
+/// Takes the place of a host's name in a message if no reachable host has the cluster's definition.
+const CLUSTER: &str = "the cluster";
+
+/// Returns a problem if another host's copy differs from this host's copy. `current` is the cluster's definition.
+fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition) -> Option<Problem> {
+    let here = &own.network;
+    let there = &other.network;
+    let conflict = here.conflict(there);
+    let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
+    let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
+
+    let (wrong_copy, wrong_host) =
+        if here.difference(current).is_some() { (here, "this host") } else { (there, other.host) };
+    let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
+        "the host with the old value"
+    } else if wrong_copy.version.is_some() && wrong_copy.version < current.version {
+        &format!("{wrong_host}, which has the older definition")
+    } else {
+        wrong_host
+    };
+    Some(difference_problem(here, &difference, other.host, wrong_host))
+}
+
+/// Describes a setting that differs between this host and `other_host`, and advises to correct it on `wrong_host`.
+pub(super) fn difference_problem(
+    network: &OverlayDefinition,
+    difference: &Difference,
+    other_host: &str,
+    wrong_host: &str,
+) -> Problem {
+    let Difference { setting, here, there } = difference;
+    let what = match (setting.as_str(), here.as_str()) {
+        ("option `internal`", "true") => format!("it is internal on this host, but not on {other_host}"),
+        ("option `internal`", _) => format!("it is internal on {other_host}, but not on this host"),
+        _ => format!("the {setting} is {here} on this host and {there} on {other_host}"),
+    };
+    let advice = format!(
+        "on {wrong_host}, stop the network's containers, remove the network, and create it again with the cluster's \
+         settings (--subnet, --internal, -o); or install the same network configuration on all hosts"
+    );
+    network_problem(network.vni, &network.name, other_host, &what, advice)
+}
