@@ -63,7 +63,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Sandbox(SandboxCommand::Ls) => sandbox::list(&runtime, style),
         Command::Cluster(command) => require_root().and_then(|()| cluster::run(&runtime, command, style)),
-        Command::Overlay => require_root().and_then(|()| overlay::overlay(style)),
+        Command::Overlay => require_root().and_then(|()| overlay::overlay(&runtime, style)),
         Command::Drain { container } => {
             require_root()?;
             // Fetch the names and ports of new Docker containers from Docker's API.

@@ -1,21 +1,57 @@
 //! `cnm overlay`: the hosts and containers of overlay networks.
 
 use agent_protocol::status::{Encryption, Endpoint, Host, Network, Status};
+use agent_protocol::{OverlayDefinition, Vni};
 use cni::Error;
-use networks::cluster::agent;
+use libcni::runtime::Runtime;
+use networks::cluster::{agent, definitions};
 use problem::Problem;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
 use crate::output::{Output, Style, cell, fit};
 
-/// Shows the hosts, containers, ingress ports and problems that `overlay-agent` on this host knows.
-pub(crate) fn overlay(style: Style) -> Result<Output, Error> {
-    let (status, json) = agent::status_with_json()?;
-    Ok(Output::new(text(&status, style), json))
+/// An overlay of the cluster in which this host has no container. The agent receives containers only for its own host's
+/// overlays, so just the hosts are known.
+#[derive(Serialize)]
+struct OtherNetwork {
+    name: String,
+    vni: Vni,
+    subnets: Vec<String>,
+    /// The hosts that have the overlay's links.
+    hosts: Vec<String>,
 }
 
-fn text(status: &Status, style: Style) -> String {
+/// Shows the hosts, overlays, containers, ingress ports and problems that `overlay-agent` on this host knows.
+pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> {
+    let (status, mut json) = agent::status_with_json()?;
+    let other_networks = list_other_networks(runtime, &status);
+    if !other_networks.is_empty() {
+        json["otherNetworks"] = json!(other_networks);
+    }
+    Ok(Output::new(text(&status, &other_networks, style), json))
+}
+
+fn list_other_networks(runtime: &Runtime, status: &Status) -> Vec<OtherNetwork> {
+    let mut networks = Vec::new();
+    for OverlayDefinition { name, vni, subnets, .. } in definitions::list_all(runtime) {
+        if status.networks.iter().all(|local| local.definition.name != name) {
+            let hosts = status.hosts.iter().filter(|host| !host.down && host.tunnel_addresses.contains_key(&vni));
+            let hosts = hosts.map(|host| host.name.clone()).collect();
+            networks.push(OtherNetwork {
+                name,
+                vni,
+                subnets: subnets.iter().map(ToString::to_string).collect(),
+                hosts,
+            });
+        }
+    }
+    networks
+}
+
+fn text(status: &Status, other_networks: &[OtherNetwork], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
         style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION"], &hosts);
@@ -32,11 +68,20 @@ fn text(status: &Status, style: Style) -> String {
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }
+    if !other_networks.is_empty() {
+        let rows: Vec<_> = other_networks.iter().map(other_network_row).collect();
+        text += "\nNot in use on this host; to see their containers, run `cnm overlay` on a host that uses them:\n";
+        text += &style.table(["NETWORK", "SUBNETS", "USED ON"], &rows);
+    }
     for problem in &status.problems {
         let Problem { msg, details, .. } = problem;
         text += &if problem.is_warning() { style.warning(msg, details) } else { style.problem(msg, details) };
     }
     text
+}
+
+fn other_network_row(network: &OtherNetwork) -> [String; 3] {
+    [cell(&network.name), cell(&network.subnets.join(", ")), cell(&network.hosts.join(", "))]
 }
 
 fn host_row(host: &Host) -> [String; 7] {
@@ -66,7 +111,6 @@ fn endpoint_row(entry: &Endpoint, network: &Network) -> [String; 5] {
 #[cfg(test)]
 mod tests {
     use serde::Deserialize;
-    use serde_json::json;
 
     use super::*;
 
@@ -110,6 +154,6 @@ web       8080/tcp            web (two)
 problem: three uses another key
   write the same key
 ";
-        assert_eq!(text(&Status::deserialize(status).unwrap(), Style::PLAIN), expected);
+        assert_eq!(text(&Status::deserialize(status).unwrap(), &[], Style::PLAIN), expected);
     }
 }

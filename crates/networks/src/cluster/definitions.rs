@@ -24,6 +24,7 @@ use crate::cluster::{agent, agent_files};
 use crate::new_network::options::names_of;
 use crate::new_network::{Conflist, Driver, NewNetwork, NewSubnet, cluster_options, derived_vni};
 use crate::properties::is_internal;
+use crate::store;
 
 /// The two names of the driver option that sets the MTU.
 pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
@@ -62,6 +63,17 @@ pub(crate) fn find(name: &str) -> Option<OverlayDefinition> {
 /// Returns the definitions of the other hosts' overlays. The list is empty if the agent is not running.
 pub(crate) fn list() -> Vec<OverlayDefinition> {
     agent::ask::<NetworksResponse>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
+}
+
+/// Returns the definitions of all overlays in the cluster, sorted by name.
+pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
+    // The agent leaves out the overlays that only this host has, so read those from their files.
+    let local = store::read_networks(runtime).unwrap_or_default().networks;
+    let mut overlays = list();
+    overlays.extend(local.iter().filter_map(definition));
+    overlays.sort_by(|first, second| first.name.cmp(&second.name));
+    overlays.dedup_by(|first, second| first.name == second.name);
+    overlays
 }
 
 /// Compares a new network with the cluster's overlays. Overlapping subnets of an overlay with another name only cause a

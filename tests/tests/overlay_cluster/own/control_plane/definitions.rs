@@ -225,8 +225,26 @@ fn defaults_of_a_host_and_a_stated_subnet_do_not_change_an_overlay() {
     assert!(second.cnm_fails("network create -d overlay -o hostPrefix=26 plain").contains("is 24, not 26"));
 }
 
+#[test]
+fn cnm_overlay_lists_the_overlays_without_a_local_container() {
+    let (first, second, _lan) = two_members();
+    first.cnm("network create -d overlay --disable-dns --subnet 10.94.0.0/16 -o vni=94 shop");
+    second.cnm("network create -d overlay --subnet 10.95.0.0/16 -o vni=95 unused");
+    let _web = first.connect("shop", "web");
+    let expected = json!([
+        {"name": "shop", "vni": 94, "subnets": ["10.94.0.0/16"], "hosts": ["h1"]},
+        {"name": "unused", "vni": 95, "subnets": ["10.95.0.0/16"], "hosts": []},
+    ]);
+    eventually("both are listed", || match second.cnm_json("overlay") {
+        status if status["otherNetworks"] == expected => Ok(()),
+        status => Err(status.to_string()),
+    });
+    assert!(second.cnm("overlay").contains("shop      10.94.0.0/16   h1\n"));
+    first.cnm("disconnect shop web");
+}
+
 #[track_caller]
-fn wait_until_gone(host: &Member, network: &str) {
+pub(super) fn wait_until_gone(host: &Member, network: &str) {
     eventually("no host has the network", || match host.try_cnm(&format!("network exists {network}")) {
         exists if exists.status.success() => Err(host.cnm("network ls")),
         _ => Ok(()),
