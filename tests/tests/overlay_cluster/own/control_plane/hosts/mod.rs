@@ -5,5 +5,6 @@ mod commands;
 mod getting_started;
 mod keys;
 mod membership;
+mod newcomers;
 mod subnets;
 mod tunnel_address;
