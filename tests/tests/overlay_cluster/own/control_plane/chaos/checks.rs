@@ -43,17 +43,25 @@ pub(super) fn definitions(world: &World) -> Vec<String> {
 
     for network in &NETWORKS {
         let name = network.name;
-        let ways: BTreeSet<usize> = world.systems().filter_map(|(_, system)| system.way_of(network)).collect();
+        let is_removal = |text: &String| text.contains(name) && text.contains("the cluster has removed it");
+        let holders = world.systems().filter(|(_, system)| system.way_of(network).is_some());
+        let (stale, holders): (Vec<_>, Vec<_>) =
+            holders.partition(|(_, system)| problems(system).iter().any(is_removal));
+        for (machine, _) in stale.iter().filter(|(machine, _)| !machine.was_outside || !holders.is_empty()) {
+            found.push(format!("{} has lost {name} by another host's removal", machine.name));
+        }
+
+        let ways: BTreeSet<usize> = holders.iter().filter_map(|(_, system)| system.way_of(network)).collect();
         let mut offered = BTreeSet::new();
         for (machine, system) in world.systems() {
             if system.way_of(network).is_some() {
-                let is_difference = |text: &String| text.contains(name) && text.contains(" on this host and ");
-                if problems(system).iter().any(is_difference) != (ways.len() > 1) {
-                    found.push(format!(
-                        "{name} has the ways {ways:?}, {} reports {:?}",
-                        machine.name,
-                        problems(system)
-                    ));
+                // The cluster's definition can differ from all hosts, if the host that wrote it has left.
+                let is_difference = |text: &String| {
+                    text.contains(name) && text.contains(" on this host and ") && !text.ends_with("the cluster")
+                };
+                let problems = problems(system);
+                if problems.iter().any(is_difference) != (ways.len() > 1) {
+                    found.push(format!("{name} has the ways {ways:?}, {} reports {problems:?}", machine.name));
                 }
             } else {
                 let inspected = &system.cnm_json(&format!("inspect {name}"))[0];
@@ -66,6 +74,14 @@ pub(super) fn definitions(world: &World) -> Vec<String> {
         found.extend((offered.len() > 1).then(|| format!("the hosts without {name} see {offered:?}")));
     }
     found
+}
+
+/// Whether the agent advises to remove a network on its own host.
+pub(super) fn is_told_to_remove(system: &System, network: &str) -> bool {
+    array(&system.cnm_json("overlay")["problems"]).any(|problem| {
+        let advice = text(&problem["details"]);
+        text(&problem["msg"]).contains(network) && advice.contains("on this host") && advice.contains("remove")
+    })
 }
 
 /// Checks that no address exists twice, and no kernel has an entry for a container that does not exist.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cnm_tests::{Random, eventually};
 use nix::sys::signal::Signal;
 
+use super::checks;
 use super::world::{Endpoints, INGRESS_PORTS, NETWORKS, Network, System, World};
 
 #[derive(Debug, Clone, Copy)]
@@ -36,13 +37,18 @@ enum Step {
     FlushFirewall,
     Leave,
     Join,
+    /// The host leaves, creates a network with other flags, starts a container in it, and joins again.
+    JoinWithContainer,
+    /// The host is switched off. The others remove that host and a network, and may create the network with other
+    /// flags. Then the host returns.
+    ReturnAfterRemoval,
     /// The host gets another address.
     Move,
     Pause,
 }
 
 /// The steps with their weights.
-const WEIGHTS: [(Step, usize); 23] = [
+const WEIGHTS: [(Step, usize); 25] = [
     (Step::Run, 22),
     (Step::RunAgain, 8),
     (Step::Attach, 4),
@@ -64,6 +70,8 @@ const WEIGHTS: [(Step, usize); 23] = [
     (Step::FlushFirewall, 4),
     (Step::Leave, 2),
     (Step::Join, 3),
+    (Step::JoinWithContainer, 4),
+    (Step::ReturnAfterRemoval, 3),
     (Step::Move, 3),
     (Step::Pause, 6),
 ];
@@ -93,10 +101,18 @@ fn perform(world: &mut World, step: Step, random: &mut Random) {
     let World { machines, removed, started, .. } = world;
     let is_any_missing =
         machines.iter().flat_map(|machine| &machine.system).filter(|one| one.is_member()).count() < machines.len();
+    machines[host].was_outside |= matches!(step, Step::Leave | Step::JoinWithContainer);
     if let Some(system) = machines[host].system.as_mut().filter(|system| system.is_member()) {
         *started += 1;
         match step {
             Step::Leave if !is_any_missing && !system.is_frozen => leave(system, removed),
+            Step::JoinWithContainer if !is_any_missing && !system.is_frozen => {
+                leave(system, removed);
+                define(system, Step::Change, network, number, removed);
+                run(system, &format!("c{started}"), network.name, None, "");
+                world.join_all();
+            }
+            Step::ReturnAfterRemoval => return_after_removal(world, host, network, number),
             Step::Create | Step::Change | Step::Remove => define(system, step, network, number, removed),
             _ => use_containers(system, step, network, (&format!("c{started}"), number), removed),
         }
@@ -146,6 +162,7 @@ fn break_or_mend(world: &mut World, step: Step, host: usize, number: usize) {
                     .iter()
                     .for_each(|system| drop(system.attempt(&format!("cluster rm {}", off.name))));
             }
+            machines.iter_mut().for_each(|machine| machine.was_outside |= machine.system.is_none());
         }
         Step::Join => world.join_all(),
         _ => machines[host].system.iter_mut().for_each(|system| harm(system, step, number)),
@@ -252,6 +269,25 @@ fn define(system: &mut System, step: Step, network: &Network, number: usize, rem
     system.attempt(&format!("network create -d overlay {flags} {name}"));
 }
 
+fn return_after_removal(world: &mut World, host: usize, network: &Network, number: usize) {
+    // After the pause, the other hosts accept that the host is down.
+    for step in [Step::Thaw, Step::SwitchOff, Step::Pause] {
+        break_or_mend(world, step, host, 1);
+    }
+    break_or_mend(world, Step::Forget, (host + 1) % world.machines.len(), 0);
+
+    let mut others: Vec<&mut System> = world.machines.iter_mut().flat_map(|machine| &mut machine.system).collect();
+    for system in &mut others {
+        define(system, Step::Remove, network, number, &mut world.removed);
+    }
+    if let Some(system) = others.first_mut()
+        && number.is_multiple_of(2)
+    {
+        define(system, Step::Change, network, number, &mut world.removed);
+    }
+    world.machines[host].switch_on(&world.lan);
+}
+
 fn leave(system: &mut System, removed: &mut Vec<Endpoints>) {
     removed.extend(system.stop(|_| true));
     system.attempt(&format!("network rm --force {}", NETWORKS[0].name));
@@ -266,12 +302,15 @@ pub(super) fn end_faults(world: &mut World) {
     }
 }
 
-/// Follows the advice of `cnm status`: hosts whose definition differs recreate the network with the first host's
-/// definition. A network that no host has is created again.
+/// Follows the advice of `cnm status`: hosts whose definition differs recreate the network with the definition of the
+/// first host that is not told to change. If there is no such host, all hosts create the network again.
 pub(super) fn correct_definitions(world: &mut World) {
     for network in &NETWORKS {
         let name = network.name;
-        let first = world.systems().find_map(|(_, system)| system.way_of(network));
+        let first = world
+            .systems()
+            .filter(|(_, system)| !checks::is_told_to_remove(system, name))
+            .find_map(|(_, system)| system.way_of(network));
         let mut wrong: Vec<&mut System> = world.machines.iter_mut().flat_map(|machine| &mut machine.system).collect();
         wrong.retain(|system| first.is_none() || system.way_of(network).is_some_and(|way| Some(way) != first));
 

@@ -59,6 +59,8 @@ pub(super) struct Machine {
     /// The last byte of the machine's address.
     pub(super) last: u8,
     pub(super) has_moved: bool,
+    /// Whether the machine has ever left the cluster, or was removed from it.
+    pub(super) was_outside: bool,
     /// The running system. `None` while the machine is switched off.
     pub(super) system: Option<System>,
     /// An archive of the machine's files while it is switched off.
@@ -105,7 +107,15 @@ impl World {
 
         let machine = |number| {
             let name = format!("h{number}");
-            let mut machine = Machine { name, number, last: number, has_moved: false, system: None, disk: Vec::new() };
+            let mut machine = Machine {
+                name,
+                number,
+                last: number,
+                has_moved: false,
+                was_outside: false,
+                system: None,
+                disk: Vec::new(),
+            };
             machine.switch_on(&lan);
             machine
         };
