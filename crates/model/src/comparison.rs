@@ -1,11 +1,15 @@
-//! Compares a link with its description, for ADD and CHECK.
+//! Compares an existing link with the settings that a plugin wants for it (its *description*, a `LinkSpec`). ADD
+//! thereby decides whether it can use an existing link, and CHECK reports the difference.
 
 use crate::{Link, LinkKind, LinkSpec};
 
-/// Compares the existing link `have` with the description `want`. Ignores settings that the description leaves to the
-/// kernel, and settings that the kernel or later plugins may change, like the MTU of a bridge.
+/// Compares the existing link `have` with the description `want`.
 ///
-/// `attached_to` is the index of the link that [`LinkSpec::attached_to`] names, 0 if it is not known.
+/// Ignores settings that the description leaves to the kernel, and settings that the kernel or later plugins may
+/// change, like the MTU of a bridge.
+///
+/// `attached_to` is the index of the wanted parent or bridge ([`LinkSpec::attached_to`]), or 0 if the index is not
+/// known.
 ///
 /// # Errors
 /// The first difference, as the end of a sentence: `has MTU 1500, not 1450`.

@@ -1,4 +1,4 @@
-//! Configuration keys that several plugins have.
+//! Parses the configuration keys and `CNI_ARGS` that several plugins have in common, such as `mtu` and `mac`.
 //!
 //! Error codes are CNI's: 4 is an invalid environment variable, 6 is undecodable content, and 7 is an invalid
 //! configuration.
@@ -127,11 +127,12 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
 }
 
 /// Returns whether the default route `route` may take precedence over a default route that the container has from
-/// another network, as with the reference plugins. It may in a Kubernetes pod, or if `ipam.routes` explicitly names the
-/// route's gateway.
+/// another network, as with the reference plugins.
 ///
-/// This reads the configuration and not the IPAM result, because `dhcp` and `isDefaultGateway` name a gateway in every
-/// route.
+/// It may in a Kubernetes pod, or if `ipam.routes` explicitly names the route's gateway.
+///
+/// This reads the configuration and not the IPAM result, because only the configuration shows that the user has chosen
+/// the gateway: `dhcp` and `isDefaultGateway` put a gateway into every route of the result.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     // Recognize a pod by `K8S_POD_UID`, because podman and `cnm connect` also pass `K8S_POD_NAME`.

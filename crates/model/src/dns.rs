@@ -1,4 +1,5 @@
-//! Container DNS: the entry of a container, and the trait [`DnsServer`], which `dns::HostDns` implements.
+//! The interface through which the plugin `dnsname` registers a container's names with the host's DNS server, so that
+//! other containers can resolve them. `dns::HostDns` implements the trait [`DnsServer`].
 
 use std::net::IpAddr;
 

@@ -22,7 +22,8 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
-    /// Returns the alias that the link has while it belongs to `owner`: [`Owner::alias`], followed by these settings.
+    /// Returns the alias that the link has while the attachment `owner` uses it: [`Owner::alias`], followed by these
+    /// settings.
     #[must_use]
     pub fn to_alias(&self, owner: &Owner) -> String {
         let Self { name, group, up, alias } = self;

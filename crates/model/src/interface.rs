@@ -1,5 +1,5 @@
-//! Configures the link in a sandbox with the addresses and routes of a *lease*, which is the IPAM plugin's result. All
-//! drivers use this module.
+//! Turns the IPAM plugin's result (the *lease*) into the addresses, routes and sysctls (*resources*) that ADD sets on
+//! the container's link. All drivers use this module.
 //!
 //! The reference plugins do this in `ipam.ConfigureIface`.
 
@@ -82,7 +82,8 @@ pub fn link_resources(link: &str, lease: &AddResult, dad: Dad) -> Vec<Resource> 
 /// Returns the same resources as [`link_resources`], and also makes the kernel announce the addresses (gratuitous ARP,
 /// unsolicited neighbour advertisements) when the link comes up.
 ///
-/// Duplicate address detection is skipped, because the kernel does not announce an IPv6 address while it is checked.
+/// Duplicate address detection is skipped, because the kernel does not announce an IPv6 address until the detection has
+/// finished.
 #[must_use]
 pub fn announced_link_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
     resources(link, lease, Dad::Disabled, Announce::OnLinkUp)

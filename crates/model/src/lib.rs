@@ -3,6 +3,9 @@
 //! A [`Driver`] turns a configuration into descriptions: of a [`Network`] on this host, of an [`Endpoint`], and of what
 //! its addresses need. A [`Chained`] plugin describes what it adds to an endpoint. The crate `lifecycle` creates,
 //! compares and deletes the described objects through a [`Kernel`]. This crate does no I/O.
+//!
+//! An *endpoint*, which CNI calls an *attachment*, is a container's interface in one network. A *sandbox* is the
+//! container's network namespace.
 
 #![forbid(unsafe_code)]
 

@@ -3,6 +3,9 @@
 //! An object's *owner* is the attachment that it belongs to, identified by network name, container id and interface
 //! name. A *tag* is a pair of hashes of these values, stored in link aliases and firewall comments. Everything here is
 //! computed from the three values, so no state file is needed.
+//!
+//! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`), and an *alias* is a
+//! link's free-form description (`ip link set eth0 alias TEXT`).
 
 use std::fmt;
 
@@ -17,7 +20,7 @@ const ROUTE_METRICS: u32 = 1 << 30;
 /// The longest alias of a link in bytes (`IFALIASZ`, without the NUL).
 pub(crate) const MAX_ALIAS: usize = 255;
 
-/// The longest comment of an nftables rule or element in bytes (`NFT_COMMENT_MAXLEN`).
+/// The longest comment of an nftables rule or set element in bytes (`NFT_COMMENT_MAXLEN`).
 pub(crate) const MAX_COMMENT: usize = 128;
 
 /// The number of hexadecimal digits of each hash in a comment or alias.
@@ -26,13 +29,15 @@ const HASH_DIGITS: usize = 16;
 /// The length of a printed [`OwnerTag`]: two hashes and a hyphen.
 pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
 
-// The lower 29 bits of a link group are a hash of the network's name. The upper 3 bits are the link's role.
+// The lower 29 bits of a link group are a hash of the network's name. The upper 3 bits say whether the link is an
+// endpoint that DEL is removing, a connected endpoint, or a shared link such as the bridge.
 const GROUP_HASH_MASK: u32 = 0x1fff_ffff;
 const LEAVING_GROUPS: u32 = 0x2000_0000;
 const ENDPOINT_GROUPS: u32 = 0x4000_0000;
 const SHARED_GROUPS: u32 = 0x6000_0000;
 
-/// The prefix that marks the name of another program's link in [`Owner::full_alias`].
+/// In a veth's alias ([`Owner::full_alias`]), the prefix of each of the network's links that another program has
+/// created: `foreign:br0`.
 const FOREIGN: &str = "foreign:";
 
 /// Returns the link group (`IFLA_GROUP`) of the endpoints of `network`.
@@ -53,8 +58,8 @@ pub fn leaving_group(network: &str) -> u32 {
 
 /// Returns the link group (`IFLA_GROUP`) of links that cnm has created for all endpoints of `network`, like a bridge.
 ///
-/// The kernel sets the group when it creates the link, but the alias only with the next message. So the group shows
-/// that the link belongs to cnm even if ADD was killed in between.
+/// A link's alias also shows that the link is cnm's, but the alias needs a second netlink message. The group is set
+/// together with the link, so it identifies the link even if ADD was killed between the two messages.
 #[must_use]
 pub fn shared_group(network: &str) -> u32 {
     network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
@@ -120,10 +125,11 @@ impl Owner {
         format!("bwp{}", hex_of_sha512(&format!("{}\n{}\n{}", self.network, self.container, self.ifname), 12))
     }
 
-    /// Returns the MAC address of the ifb device. It shows which interface the device belongs to.
+    /// Returns the MAC address of the ifb device that limits this attachment's traffic. The address is a hash that
+    /// identifies the container's interface.
     ///
-    /// The device's name cannot show that, because it is the same for all of the container's interfaces in the network.
-    /// Nor can the alias, which is missing if ADD was killed.
+    /// The device's name cannot identify the interface, because the usual name is the same for all of the container's
+    /// interfaces in the network. Nor can the alias, which is missing if ADD was killed.
     #[must_use]
     pub fn ifb_mac(&self) -> Mac {
         Mac::local(hash(&format!("ifb\n{}\n{}\n{}", self.network, self.container, self.ifname)))
@@ -172,8 +178,10 @@ impl Owner {
         cut(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment for an nftables element that may belong to any of a container's attachments. The comment has
-    /// this attachment's tag, a 16-digit hash of the container id, and then the human-readable names.
+    /// Returns the comment of a published port's nftables map element: the attachment's hashes (`OwnerTag`), a 16-digit
+    /// hash of the container id, and then the human-readable names.
+    ///
+    /// The additional hash shows whether two attachments that publish the same port belong to the same container.
     #[must_use]
     pub fn container_comment(&self) -> String {
         let container = OwnerTag::short_hash(&self.container);
@@ -192,11 +200,11 @@ impl Owner {
         self.full_alias(addresses, None, &[])
     }
 
-    /// Returns [`Owner::alias`] with two additions: the `foreign` links after the tag, and the container's `name` at
+    /// Returns [`Owner::alias`] with two additions: the `foreign` links after the hashes, and the container's `name` at
     /// the end.
     ///
-    /// Foreign links are links of the network that another program has created. Once such a link is deleted, this alias
-    /// is the only record that it was not cnm's.
+    /// `foreign` names the network's links that another program has created, such as an administrator's bridge. Once
+    /// such a link is deleted, only this alias shows a repair that cnm must not create the link again.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -276,8 +284,8 @@ pub(crate) fn cut(mut text: String, most: usize) -> String {
     text
 }
 
-/// The tag at the beginning of comments and aliases: `<hash of the network>-<hash of the endpoint>`, 16 hexadecimal
-/// digits each.
+/// Identifies an attachment at the beginning of firewall comments and link aliases:
+/// `<hash of the network>-<hash of the endpoint>`, 16 hexadecimal digits each.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OwnerTag {
     /// Hash of the network's name.
@@ -287,7 +295,8 @@ pub struct OwnerTag {
 }
 
 impl OwnerTag {
-    /// Reads the tag of a comment, or of an alias made by [`Owner::alias`]. `None` if there is none.
+    /// Reads the two hashes at the beginning of a firewall comment, or of a link alias made by [`Owner::alias`]. `None`
+    /// if there is none.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text = text.strip_prefix("cnm ").unwrap_or(text);
@@ -304,7 +313,8 @@ impl OwnerTag {
         Self::read_hash(comment)
     }
 
-    /// Reads the hash from a comment made by [`OwnerTag::shared_comment_with_hash`]. `None` if it has none.
+    /// Reads the third hash, which follows the network's and the endpoint's, from a comment made by
+    /// [`OwnerTag::shared_comment_with_hash`]. `None` if it has none.
     #[must_use]
     pub fn read_hash(comment: &str) -> Option<&str> {
         let after_tag = comment.get(TAG_LENGTH..)?.strip_prefix(' ')?;
@@ -318,7 +328,7 @@ impl OwnerTag {
         Self { network: hex_of_sha512(network, HASH_DIGITS), endpoint: "0".repeat(HASH_DIGITS) }
     }
 
-    /// Returns the comment of a firewall rule or element that the endpoints of `network` share.
+    /// Returns the comment of a firewall rule or set element that the endpoints of `network` share.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
         cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)

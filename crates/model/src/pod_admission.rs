@@ -1,22 +1,31 @@
-//! The files and the socket by which a plugin tells `cnm-kubernetes` of a pod, so that NetworkPolicies hold from the
-//! pod's first packet. During an upgrade, the two programs have different versions, so these formats must not change.
+//! The files and the socket through which the CNI plugin reports each pod to the node's daemon, `cnm-kubernetes`, so
+//! that NetworkPolicies apply from the pod's first packet.
+//!
+//! During an upgrade, the plugin and the daemon have different versions, so these formats must not change.
 
-/// The name of the pod network of Kubernetes.
+/// The name of the CNI network to which Kubernetes pods are connected.
 pub const NETWORK: &str = "cluster-pods";
-/// The directory with an empty file for each namespace that has a policy. It survives a reboot.
+/// The directory in which cnm keeps an empty file for each Kubernetes namespace that has a NetworkPolicy. The directory
+/// survives a reboot.
 pub const NAMESPACES: &str = "/var/lib/cni/cnm-policies";
-/// The directory of the records. A record says to which pod an interface of the node leads, as `NAMESPACE/NAME/UID`.
+/// The directory in which ADD writes a file (a *record*) for each pod. The file is named after the pod's host-side
+/// veth, and contains the pod's `NAMESPACE/NAME/UID`.
 pub const RECORDS: &str = "/run/cnm";
-/// A record's file name is this prefix, followed by the name of the interface.
+/// The beginning of the name of each pod's file in `/run/cnm`. The name of the pod's host-side veth follows.
 pub const RECORD_PREFIX: &str = "pod-";
-/// The daemon's socket. A request is one line with a verb, a space and the interface name.
+/// The Unix socket at which `cnm-kubernetes` accepts the plugin's requests. A request is one line: a verb such as
+/// `prepare`, a space, and the name of the pod's host-side veth.
 pub const SOCKET: &str = "/run/cnm/policy.sock";
 
-/// The verb before the interface is created. The daemon writes the pod's rules.
+/// The request that ADD sends before it creates a pod's interface. `cnm-kubernetes` then writes the firewall rules for
+/// the pod's NetworkPolicies.
 pub const PREPARE: &str = "prepare";
-/// The verb after the pod has got its addresses. The daemon adds them to its sets, and deletes their old connections.
+/// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
+/// nftables sets, and deletes conntrack entries from their previous use.
 pub const ADMIT: &str = "admit";
-/// The verb after any other pod was connected or deleted. The plugin does not wait for the response.
+/// The request that the plugin sends after it has deleted a pod, or has connected a pod whose namespace has no
+/// NetworkPolicy. The plugin does not wait for the response.
 pub const REFRESH: &str = "refresh";
-/// The response after a success. Any other line is the reason why the plugin must try again.
+/// The response of `cnm-kubernetes` to a request that has succeeded. Any other line is the reason why the plugin must
+/// try again.
 pub const DONE: &str = "done";

@@ -1,5 +1,9 @@
 //! What one Kubernetes node must enforce for the cluster's NetworkPolicies, as plain values. The crate `network-policy`
 //! computes these values, and `netfilter` writes them to the kernel.
+//!
+//! A pod that a policy selects has a `Filter` for each restricted direction. The filter refuses a new connection unless
+//! one of its `Permit`s matches. A permit is a list of `Condition`s, such as "the peer is a pod with the label
+//! `app=web`" and "the port is TCP 80". The *peer* is the other end of the pod's connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,61 +35,66 @@ impl fmt::Display for Direction {
     }
 }
 
-/// A condition on a connection, which the kernel checks by one look-up in a set. The peer is the other end of the
-/// filtered pod's connection. Ranges include their last value, and do not overlap.
+/// A condition on a connection, which the kernel checks by one look-up in an nftables set.
+///
+/// The peer is the other end of the filtered pod's connection. Ranges include their last value, and do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// The peer's address is in [`Ruleset::members`]. The text identifies the selector that has chosen the members.
+    /// The other end of the connection is one of the pods or nodes that a policy selects. The string identifies the
+    /// selector, and [`Ruleset::members`] lists the selected addresses.
     Peers(String),
-    /// The connection has this protocol, and its destination address and port are in [`Ruleset::members`]. The text
-    /// identifies the selector and the port's name.
+    /// The connection has this protocol, and goes to a named container port, such as `http`.
+    ///
+    /// The string identifies the pod selector and the port's name. [`Ruleset::members`] lists each pod's address and
+    /// port number.
     NamedPort(Protocol, String),
-    /// The peer's address is in one of these ranges.
+    /// The other end of the connection has an address in one of these ranges, each given as (first, last).
     AddressRanges(Vec<(IpAddr, IpAddr)>),
     /// The connection has this protocol, and its destination port is in one of these ranges.
     PortRanges(Protocol, Vec<(u16, u16)>),
 }
 
-/// An address that meets a condition. The port is 0 except for [`Condition::NamedPort`].
+/// The address and port of a pod or node that a policy selects. The port is 0 except for [`Condition::NamedPort`].
 pub type Member = (IpAddr, u16);
 
-/// Allows the connections that meet all of its conditions.
+/// An allow rule that is derived from a NetworkPolicy. It allows the connections that meet all of its conditions.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permit {
     /// The policy's rule from which this value is derived, like `ingress rule 2 of NetworkPolicy shop/web`.
     pub origin: String,
-    /// Without conditions, all connections are allowed.
+    /// The conditions that a connection must all meet. Without conditions, all connections are allowed.
     pub conditions: Vec<Condition>,
 }
 
-/// Refuses a pod's new connections in one direction, unless a permit allows them.
+/// Refuses a pod's new connections in one direction, unless one of the allow rules in `permits` matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Filter {
     /// The direction that is filtered.
     pub direction: Direction,
-    /// The policies that select the pod, as `NAMESPACE/NAME`. Empty if the pod is closed because its labels are
-    /// unknown.
+    /// The policies that select the pod, as `NAMESPACE/NAME`. Empty if the pod's labels are unknown; the filter then
+    /// refuses all new connections.
     pub policies: Vec<String>,
-    /// What these policies allow.
+    /// The allow rules of all policies that select the pod.
     pub permits: Vec<Permit>,
 }
 
-/// Everything that one node enforces.
+/// The packet filters and address sets with which one node enforces all NetworkPolicies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ruleset {
     /// Each filter, with the host-side interface names of the pods to which it applies.
     pub filters: BTreeMap<Arc<Filter>, BTreeSet<String>>,
-    /// The members of each [`Condition::Peers`] and [`Condition::NamedPort`] in the filters.
+    /// The addresses that currently match each [`Condition::Peers`] and [`Condition::NamedPort`] in the filters.
     pub members: BTreeMap<Condition, BTreeSet<Member>>,
 }
 
-/// How a [`Ruleset`] differs from its previous version. The members of a new condition are not listed.
+/// How a [`Ruleset`] differs from its previous version. `added` omits the addresses of conditions that the previous
+/// version did not have.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Whether [`Ruleset::filters`] has changed.
     pub has_other_filters: bool,
-    /// The members that were added.
+    /// The addresses that have begun to match a condition, for example because a pod has started.
     pub added: Vec<(Condition, Member)>,
-    /// The members that were removed.
+    /// The addresses that have ceased to match a condition, for example because a pod was deleted.
     pub removed: Vec<(Condition, Member)>,
 }

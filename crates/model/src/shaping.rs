@@ -57,7 +57,8 @@ impl RateLimit {
         limit.literal_bucket()
     }
 
-    /// Returns the parameters for the burst as it is given, even if it is a runtime's placeholder.
+    /// Returns the token bucket for exactly `self.burst`, even if that is the huge placeholder which runtimes pass when
+    /// the user has set no burst.
     fn literal_bucket(self) -> TokenBucket {
         let bucket = self.reference_bucket();
         let bytes = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
@@ -105,7 +106,7 @@ impl RateLimit {
             return Err(format!("has the limit {}, not {} bytes", have.limit, want.limit));
         }
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
-        // COMPAT(0.3.0): that release took the burst of CRI-O literally.
+        // COMPAT(0.3.0): that release used CRI-O's placeholder for an unset burst as a real size, so accept that, too.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
             return Err(format!("has the buffer {}, not {} ticks", have.buffer, want.buffer));
         }

@@ -1,4 +1,7 @@
-//! Marks the firewall objects that were taken over from the releases 0.1.0-alpha and 0.1.0-beta.
+//! Adds the words "from an older version" to the comments of nftables objects that an upgrade has taken over from the
+//! releases 0.1.0-alpha and 0.1.0-beta.
+//!
+//! Those releases created fewer rules. The words show CHECK that it must not report the network's missing rules.
 
 use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 

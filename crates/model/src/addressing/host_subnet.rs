@@ -15,8 +15,10 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
     }
 }
 
-/// Returns the host subnet that a host tries first. The last bits of the host's address select it: with a `prefix` of
-/// 24, the host 192.0.2.7 gets 10.94.7.0/24 out of 10.94.0.0/16.
+/// Returns the host subnet that a host takes unless another host already has it.
+///
+/// The last bits of the host's address select it: with a `prefix` of 24, the host 192.0.2.7 gets 10.94.7.0/24 out of
+/// 10.94.0.0/16.
 ///
 /// `prefix` is the prefix length of the host subnets.
 #[must_use]

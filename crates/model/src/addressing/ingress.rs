@@ -1,7 +1,8 @@
 //! Addresses for the routing mesh (`ingress`), which publishes a port on every host of an overlay.
 //!
 //! The host to which a client connects may forward the packets to a container on another host. The packets keep the
-//! client's source address, but the replies must return through the forwarding host.
+//! client's source address, so the container would reply to the client directly. But the client expects the replies
+//! from the forwarding host, so they must return through that host.
 //!
 //! So each host has its own range of *ingress addresses*, and takes one address from it as a stand-in for each remote
 //! container. The forwarding host rewrites a packet's destination to this stand-in. The container's reply then has the
@@ -16,7 +17,8 @@ use crate::Family;
 /// The range of IPv4 ingress addresses, the routing mesh's stand-ins for remote containers. The range is reserved (RFC
 /// 1112, class E), so hardly any network uses it, but Linux routes it.
 const ADDRESSES4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4);
-/// All IPv6 ingress addresses: a random prefix (RFC 4193), followed by an IPv4 ingress address.
+/// The range of IPv6 ingress addresses, the routing mesh's stand-ins for remote containers. Each address is a fixed,
+/// randomly chosen prefix (RFC 4193), followed by the 32 bits of the IPv4 stand-in.
 const ADDRESSES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd4f, 0xd378, 0x53ed, 0, 0, 0, 0xf000, 0), 100);
 
 /// Returns the range from which the routing mesh takes its stand-in addresses for remote containers.
@@ -25,7 +27,8 @@ pub const fn ingress_addresses(family: Family) -> IpNet {
     if family.is_v6() { IpNet::V6(ADDRESSES6) } else { IpNet::V4(ADDRESSES4) }
 }
 
-/// Maps a subnet of IPv4 ingress addresses to `family`. For IPv4 the subnet stays the same.
+/// Converts a subnet of the routing mesh's IPv4 stand-in addresses (in 240.0.0.0/4) to the corresponding IPv6 subnet.
+/// If `family` is IPv4, returns the subnet unchanged.
 #[must_use]
 pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     let network = ingress_address(family, subnet.network());
@@ -33,7 +36,8 @@ pub fn ingress_subnet(family: Family, subnet: Ipv4Net) -> IpNet {
     IpNet::new(network, length).unwrap_or(network.into())
 }
 
-/// Maps an IPv4 ingress address to `family`. For IPv4 the address stays the same.
+/// Converts one of the routing mesh's IPv4 stand-in addresses to IPv6: 240.0.0.1 becomes `fd4f:d378:53ed::f000:1`. If
+/// `family` is IPv4, returns the address unchanged.
 #[must_use]
 pub fn ingress_address(family: Family, address: Ipv4Addr) -> IpAddr {
     if family.is_v6() {
@@ -49,8 +53,8 @@ pub fn is_ingress_address(address: IpAddr) -> bool {
     ingress_addresses(Family::of(address)).contains(&address)
 }
 
-/// A container whose ports are published on every host. In its sandbox, packets to ingress addresses are redirected to
-/// the container's own address.
+/// A container whose ports are published on every host. Other hosts send its packets to stand-in (ingress) addresses,
+/// which NAT rules in the container redirect to its own address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IngressTarget {
     /// Name of the link in the sandbox.

@@ -1,4 +1,8 @@
-//! What a chained plugin describes: additions to an attachment that the plugins before it have created.
+//! The trait `Chained`, for plugins such as `portmap` and `bandwidth`, which run after the plugin that has created the
+//! container's interface.
+//!
+//! A chained plugin changes nothing itself. It returns a list of the kernel objects that it wants, and the crate
+//! `lifecycle` creates them. An *attachment* is one interface of a container in one network; an `Owner` identifies it.
 
 use cni::{AddResult, Error, Request};
 
@@ -56,14 +60,15 @@ pub trait Chained: Sized {
     /// Code 7 (invalid configuration) or 2 (unsupported field), with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
-    /// Describes what the plugin adds to the attachment of `owner`. `previous` is prevResult. The plugin may read the
-    /// state of the host, but changes nothing.
+    /// Describes what the plugin adds to the container interface that `owner` identifies. `previous` is prevResult. The
+    /// plugin may read the state of the host, but changes nothing.
     ///
     /// # Errors
     /// When `previous` lacks something that the plugin needs, with the JSON path.
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error>;
 
-    /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for `owner`.
+    /// Returns what DEL and GC remove: the kinds of objects that the plugin may have created for the attachment
+    /// `owner`.
     fn cleanups(&self, owner: &Owner) -> Vec<Cleanup>;
 
     /// Returns what ADD needs from the host. STATUS checks it.

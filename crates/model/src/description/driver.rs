@@ -1,4 +1,11 @@
-//! What a network driver describes: a network, its endpoints, and what their addresses add.
+//! The trait `Driver`, for plugins such as `bridge` and `macvlan`, which create a container's interface.
+//!
+//! A driver changes nothing itself. It describes the kernel objects that it wants in three parts, and the crate
+//! `lifecycle` creates them:
+//!
+//! - `Network`: what all containers share, such as the bridge.
+//! - `Endpoint`: what one container needs first, such as its veth pair.
+//! - `Join`: what depends on the addresses from the IPAM plugin, such as routes and masquerading.
 //!
 //! An *endpoint* is a container's interface in one network, and a *sandbox* is the container's network namespace. The
 //! *host lock* is a file lock that protects shared objects from concurrent plugin calls.
@@ -35,8 +42,10 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// When the network's host links are deleted.
     pub lifetime: LinkLifetime,
-    /// Whether the host needs the network even without endpoints. If so, GC and the last DEL keep the links and
-    /// firewall rules. `cnm network rm` or `cnm prune` deletes them once the network's configuration is removed.
+    /// Whether the host needs the network even without endpoints, like an overlay with `ingress`.
+    ///
+    /// If so, GC and the last DEL keep the links and firewall rules. `cnm network rm` or `cnm prune` deletes them once
+    /// the network's configuration is removed.
     pub stays: bool,
     /// Where DEL and GC look for the links of remaining endpoints. The shared objects are deleted when no endpoint
     /// remains.
@@ -47,7 +56,7 @@ pub struct Network {
     /// Name of the bridge that has static entries for each endpoint ([`Resource::BridgeEntries`]).
     pub bridge_entries: Option<String>,
     /// Names of links that ADD creates only with some configurations. DEL and GC always look for them, because the
-    /// configuration may have changed since.
+    /// configuration may have changed since ADD.
     pub optional_links: Vec<String>,
 }
 
@@ -107,8 +116,8 @@ pub struct Join {
     /// Name of the sandbox link whose addresses ADD announces (gratuitous ARP, unsolicited neighbour advertisements)
     /// once the bridge port forwards frames.
     pub announce: Option<String>,
-    /// The container's name, for the alias of its link on the host. A control plane advertises the name to the other
-    /// hosts.
+    /// The container's name, for the alias of its link on the host. An overlay's control plane advertises the name to
+    /// the other hosts.
     pub name: Option<String>,
     /// Links that ADD has not created, but adds to the result.
     pub existing_links: Option<ExistingLinks>,
@@ -140,22 +149,25 @@ pub enum Isolation {
 /// STATUS returns code 51 to `cnm status`, and success to a runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
-    /// This firewall backend can be used.
+    /// The host must be able to use this firewall backend.
     Firewall(Backend),
     /// The kernel must have all these features. Features that the driver's described links require need not be listed.
     KernelFeatures(Vec<KernelFeature>),
     /// A need that only some containers have, for example containers with bandwidth limits. If it is unmet, STATUS
-    /// reports code 51 instead of 50.
+    /// reports code 51 (limited connectivity) instead of 50 (ADD would fail).
     ForSome(Box<Need>),
-    /// This backend for [`Forwarding`](crate::Forwarding) can be used.
+    /// The host must be able to use this backend of the plugin `firewall` ([`Forwarding`](crate::Forwarding)).
     Forwarding(ForwardingBackend),
-    /// The host has a link of this name (otherwise code 50), and it is up (otherwise code 51).
+    /// The host must have a parent interface of this name. STATUS reports code 50 (ADD would fail) if the interface is
+    /// missing, and code 51 (limited connectivity) if it is down.
     Parent(String),
-    /// If the host has a link of this name, it is up (otherwise code 51). ADD creates the link if it does not exist.
+    /// The host's link of this name must not be down; otherwise STATUS reports limited connectivity (code 51). ADD
+    /// creates the link if it does not exist.
     NotDown(String),
-    /// The bridge of this name has VLAN filtering on. If it does not exist, the kernel supports VLAN filtering.
+    /// The bridge of this name must have VLAN filtering on. If the bridge does not exist yet, the kernel must support
+    /// VLAN filtering.
     VlanFiltering(String),
-    /// The module `br_netfilter` is loaded (otherwise code 51).
+    /// The module `br_netfilter` must be loaded; otherwise STATUS reports limited connectivity (code 51).
     BridgeNetfilter,
     /// The container DNS server, `cnm-resolver`, must be installed.
     DnsServer,
@@ -197,14 +209,14 @@ pub trait Driver: Sized {
         Network::default()
     }
 
-    /// Describes what the endpoint of `owner` has before it gets addresses. `mac` is the MAC address of its interface,
-    /// unless the configuration names another.
+    /// Describes the objects, such as the veth pair, that the endpoint `owner` needs before it gets addresses. `mac` is
+    /// the MAC address of its interface, unless the configuration names another.
     fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
         Endpoint::default()
     }
 
-    /// Describes what the endpoint of `owner` needs for its addresses, and the result of ADD. `lease` is the result of
-    /// the IPAM plugin, empty if there is none. `sandbox` is `CNI_NETNS`.
+    /// Describes what the endpoint `owner` needs for its addresses, and the result of ADD. `lease` is the result of the
+    /// IPAM plugin, empty if there is none. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// When the lease cannot be used, for example if it has no address.

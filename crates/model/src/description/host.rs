@@ -31,7 +31,7 @@ pub trait Host {
     /// Lists the default routes of the host ([`Kernel::default_routes`]).
     fn default_routes(&self) -> Result<Vec<DefaultRoute>, KernelError>;
 
-    /// Lists the policy routing rules of networks ([`Kernel::rules`]).
+    /// Lists the policy routing rules that cnm or the kernel has created on the host ([`Kernel::rules`]).
     fn rules(&self) -> Result<Vec<RoutingRule>, KernelError>;
 
     /// Returns whether the kernel has a feature ([`Kernel::has_feature`]).

@@ -1,4 +1,5 @@
-//! Finds the host's interface by which a container is reached, for chained plugins.
+//! Finds the host's interface that leads to a container, usually the bridge. Chained plugins need its name for their
+//! firewall rules, but get only `prevResult`, which may list several host interfaces.
 
 use cni::{AddResult, Interface};
 

@@ -1,4 +1,7 @@
-//! Resources: the kernel objects that drivers describe.
+//! *Resources*: the kernel objects and settings that a plugin can ask for, such as an address, a route or a sysctl.
+//!
+//! A plugin returns lists of these values. The crate `lifecycle` creates them in ADD, and compares them with the kernel
+//! in CHECK. An *endpoint* is a container's interface in one network, and the *sandbox* is its network namespace.
 
 use std::net::IpAddr;
 
@@ -153,8 +156,10 @@ pub enum Resource {
         /// The route. Its `link` index is filled in when it is sent.
         route: Route,
     },
-    /// A route of the sandbox that refuses packets to a subnet. It has no link, so DEL finds it by its metric
-    /// ([`Owner::route_metric`](crate::Owner::route_metric)).
+    /// A route of the sandbox that refuses packets to a subnet.
+    ///
+    /// The route has no link, so it outlives the container's interface. DEL finds the route by its metric, which is a
+    /// hash of the attachment ([`Owner::route_metric`](crate::Owner::route_metric)).
     Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),

@@ -1,4 +1,5 @@
-//! Which forwarded packets of an attachment the host accepts, for the plugin `firewall`.
+//! The settings of the plugin `firewall`, which lets a container's traffic pass on a host that drops forwarded packets
+//! by default. An *attachment* or *endpoint* is a container's interface in one network.
 
 use ipnet::IpNet;
 

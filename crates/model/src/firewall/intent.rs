@@ -1,8 +1,10 @@
-//! Firewall intents, which say what should happen to packets, and the trait [`Firewall`], which turns them into rules.
-//! `netfilter::HostFirewall` implements the trait.
+//! What plugins ask of the firewall. An *intent* is a goal such as "masquerade this subnet", and the trait [`Firewall`]
+//! turns intents into rules. `netfilter::HostFirewall` implements the trait.
 //!
-//! An `owner` is the attachment for which a plugin was called. The *host lock* is a file lock that protects a network's
-//! shared objects from concurrent plugin calls.
+//! An `owner` is the attachment (network, container and interface name) for which a plugin was called. The *host lock*
+//! is a file lock that protects a network's shared objects from concurrent plugin calls.
+//!
+//! This file also has the paths and names that the plugins and `overlay-agent` must agree on.
 
 use std::net::IpAddr;
 
@@ -22,9 +24,10 @@ pub enum Intent {
     /// Source NAT: packets from an endpoint to destinations outside of its subnet get the host's address. Multicasts
     /// are not changed.
     ///
-    /// With nftables the intent is shared and covers the whole subnet. With iptables each endpoint has rules for its
-    /// own address, as in the reference plugin. With both, shared rules of nftables drop the packets that cannot be
-    /// masqueraded, and clamp the TCP MSS to the route's MTU.
+    /// - With the backend nftables, all endpoints share rules for the whole subnet.
+    /// - With the backend iptables, each endpoint has rules for its own address, as in the reference plugin.
+    /// - With either backend, shared nftables rules drop the packets that cannot be masqueraded, and clamp the TCP MSS
+    ///   to the route's MTU.
     Masquerade {
         /// Interface by which the packets enter the host: the bridge.
         device: String,
@@ -35,8 +38,8 @@ pub enum Intent {
         /// The firewall backend in which the rules are created.
         backend: Backend,
     },
-    /// Drops frames of an endpoint whose source MAC address is not its own (`macspoofchk`). Always nftables, family
-    /// bridge.
+    /// Drops frames of an endpoint whose source MAC address is not its own (`macspoofchk`). The rules always use
+    /// nftables, in the family `bridge`.
     SpoofCheck {
         /// Name of the endpoint's bridge port: the host's end of the veth pair.
         port: String,
@@ -47,7 +50,7 @@ pub enum Intent {
     /// them. One rule covers the bridge ports of all cnm networks, and is never deleted. Without nftables for bridges
     /// there is no such rule.
     DropRouterAdvertisements,
-    /// Restricts what is forwarded from and to a network. Shared, always nftables.
+    /// Restricts what is forwarded from and to a network. The rules exist once per network, and always use nftables.
     Isolate {
         /// Name of the bridge.
         device: String,
@@ -56,14 +59,14 @@ pub enum Intent {
         /// Drops everything that is forwarded between two endpoints of the network.
         isolated: bool,
     },
-    /// Drops packets that are forwarded between two networks which both have this intent. Overlays have it, so that no
-    /// packet gets from one overlay to another. Shared, always nftables.
+    /// Drops packets that are forwarded from one overlay to another. Both networks must request this, as every overlay
+    /// does. The rules exist once per network, and always use nftables.
     SeparateOverlays {
         /// Name of the bridge.
         device: String,
     },
     /// Limits the connections that the endpoints of a subnet accept from outside of their network (Docker's gateway
-    /// modes). Shared, always nftables.
+    /// modes). The rules exist once per network, and always use nftables.
     Inbound {
         /// Name of the bridge.
         device: String,
@@ -75,17 +78,20 @@ pub enum Intent {
         /// accepted at the endpoint's own address.
         trusted: Vec<String>,
     },
-    /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies. These
-    /// packets are sent to stand-in addresses ([`ingress_addresses`](crate::ingress_addresses)). Shared, always
-    /// nftables.
+    /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies.
+    ///
+    /// These packets are sent to stand-in addresses ([`ingress_addresses`](crate::ingress_addresses)). The rules exist
+    /// once per network, and always use nftables.
     Ingress {
         /// Name of the bridge.
         device: String,
         /// The family of the addresses.
         family: Family,
     },
-    /// Accepts VXLAN packets for an overlay only from its other hosts. Otherwise, every host that
-    /// can send packets to this one could send frames into the overlay. Shared, always nftables.
+    /// Accepts VXLAN packets for an overlay only from its other hosts.
+    ///
+    /// Otherwise, every host that can send packets to this one could send frames into the overlay. The rules exist once
+    /// per network, and always use nftables.
     Vxlan {
         /// UDP port.
         port: u16,
@@ -98,8 +104,9 @@ pub enum Intent {
     /// `ingressPolicy` forbids. [`Forwarding::shared`] says whether the whole network shares the rules.
     Forward(Forwarding),
     /// Lets the traffic of a routed subnet pass other programs' default-drop chains: packets from the subnet, replies
-    /// to them, and connections that the host redirects (DNAT) to the subnet. Explicit drop rules still apply. Shared,
-    /// always nftables.
+    /// to them, and connections that the host redirects (DNAT) to the subnet.
+    ///
+    /// Explicit drop rules still apply. The rules exist once per network, and always use nftables.
     AcceptRouted(IpNet),
     /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT). A port that another
     /// container has published is an error.
@@ -146,21 +153,23 @@ pub enum Inbound {
 /// The hosts whose VXLAN packets are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VxlanSenders {
-    /// Listed hosts. Their packets must enter by `device`, or by the interface of the route to the sender.
+    /// Accepts VXLAN packets only from the listed hosts. Their packets must enter by `device`, or by the interface of
+    /// the route to the sender.
     Hosts {
         /// The other hosts of the overlay.
         hosts: Vec<IpAddr>,
         /// Name of the interface that has the local tunnel address.
         device: Option<String>,
     },
-    /// All hosts that are reached by the interface of this name.
+    /// Accepts VXLAN packets from any host that is reached through the interface of this name.
     Device(String),
     /// The hosts that a control plane has found. `overlay-agent` writes their list after ADD, so ADD and CHECK do not
     /// compare it.
     Dynamic {
         /// The control plane.
         control_plane: ControlPlane,
-        /// Until the first list is written, all hosts that are reached by these interfaces may send.
+        /// Until `overlay-agent` has listed the overlay's hosts, VXLAN packets are accepted from any host that is
+        /// reached through these interfaces.
         devices: Vec<String>,
     },
 }
@@ -179,8 +188,8 @@ pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 /// The WireGuard device that `overlay-agent` creates. Encrypted overlays send their packets by it.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 
-/// The state directory of `overlay-agent`. The file `VNI.json` holds this host's host subnets in the overlay with that
-/// VNI.
+/// The state directory of `overlay-agent`. The file `VNI.json` holds the address ranges that this host assigns to
+/// containers (its host subnets) in the overlay with that VNI.
 pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
 
 /// The directory for state files that `overlay-agent` cannot write to [`OVERLAY_AGENT_DIRECTORY`]. If both directories
@@ -242,7 +251,8 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// Returns the existing shared rules that would make [`Firewall::install`] refuse `intents`. Changes nothing.
+    /// Returns the existing per-network rules that conflict with the requested rules (`intents`), and so would make
+    /// [`Firewall::install`] fail. Changes nothing.
     ///
     /// # Errors
     /// When the rules cannot be read, or the intents need [settings](Firewall::check_settings) that are invalid.
@@ -263,10 +273,11 @@ pub trait Firewall {
         Ok(false)
     }
 
-    /// Installs the rules for `intents` of `owner`. Rules that exist already stay as they are.
+    /// Installs the rules that the attachment `owner` requests in `intents`. Rules that exist already stay as they are.
     ///
     /// The caller holds the host lock: exclusively if [`Firewall::needs_exclusive_lock`] says so, otherwise shared.
-    /// Without it, the DEL of the network's last endpoint could delete shared rules that were just found to exist.
+    /// Without the lock, this call could skip a shared rule because it exists, just before the DEL of the network's
+    /// last endpoint deletes that rule.
     ///
     /// # Errors
     /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
@@ -285,8 +296,10 @@ pub trait Firewall {
     /// different. Returns no messages if the network [has outdated rules](Firewall::has_outdated_rules).
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes the unshared rules that `plugin` has for `owner`, from every backend. Also deletes rules that the
-    /// corresponding reference plugin created for the attachment. Missing rules are not an error.
+    /// Deletes the rules that `plugin` has created only for the attachment `owner`, from every backend.
+    ///
+    /// Also deletes rules that the corresponding reference plugin created for the attachment. Missing rules are not an
+    /// error.
     ///
     /// `known` are the intents that ADD has installed for `owner`, if the caller can reconstruct them. Some rules of
     /// the reference plugins can only be found by the addresses in these intents. The caller does not hold the host
@@ -320,20 +333,22 @@ pub trait Firewall {
     /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
 
-    /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset, and so
-    /// may be stale.
+    /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset
+    /// (`nft -f`). Such rules may belong to containers that were deleted after the ruleset was saved.
     fn has_met_loaded_rules(&self) -> bool {
         false
     }
 
-    /// Lists the owners of all rules. An owner may be listed several times.
+    /// Lists the networks, endpoints, containers and subnets for which rules exist (the rules' *owners*). An owner may
+    /// be listed several times.
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         Ok(Vec::new())
     }
 
-    /// Deletes the rules of the given owners. The caller holds the host lock exclusively, and has checked under the
-    /// lock that these owners no longer exist. Afterwards the caller must call [`Firewall::remove_from_zones`] for
-    /// their networks.
+    /// Deletes the rules of the given networks, endpoints, containers or subnets.
+    ///
+    /// The caller holds the host lock exclusively, and has checked under the lock that these owners no longer exist.
+    /// Afterwards the caller must call [`Firewall::remove_from_zones`] for their networks.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.

@@ -1,5 +1,7 @@
-//! The owners of firewall rules: networks, endpoints, containers and subnets. Rules are stale if their owner does not
-//! exist, for example after a saved ruleset was restored.
+//! Says for whom a firewall rule exists, so that stale rules can be found.
+//!
+//! A rule's *owner* is the network, endpoint (container interface), container or subnet for which the rule was created.
+//! The rule is *stale* if its owner is gone, for example after a ruleset from before a reboot was restored.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -8,24 +10,25 @@ use ipnet::IpNet;
 
 use crate::{KernelError, Owner, OwnerTag};
 
-/// The owner of some firewall rules, with the interface and address at which the rules expect it.
+/// The network, endpoint, container or subnet for which some firewall rules exist, with the interface and address at
+/// which the rules expect it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RuleOwner {
     /// The network, endpoint, container or subnet that owns the rules.
     pub id: RuleOwnerId,
-    /// The host's interface that leads to the owner, if the rules name one.
+    /// The host's interface that leads to the rules' container or network, such as the bridge, if the rules name one.
     pub device: Option<String>,
-    /// The owner's address, if the rules name one.
+    /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether the host's links are enough to decide that the rules are stale. This requires that the rules are
-    /// certainly cnm's, and that the host had an interface that led to the owner.
+    /// Whether the rules may be deleted as soon as no link leads to their container or network. This requires that the
+    /// rules are certainly cnm's, and that the host had such a link.
     ///
     /// Most of cnm's iptables rules are not traceable, because they look like the reference plugins' rules. Such rules
     /// are deleted as stale only if cnm has created links for their network, or after an ADD has met a conflict.
     pub is_traceable: bool,
 }
 
-/// The identity of a rule's owner, as far as the rule records it.
+/// The network, endpoint, container or subnet for which a rule was created, as far as the rule records it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RuleOwnerId {
     /// All endpoints of the network with this name.
@@ -39,13 +42,14 @@ pub enum RuleOwnerId {
     },
     /// A container in a network, with any interface name.
     Container(Owner),
-    /// The endpoints in a subnet, for accept rules that have no record of the network that needs them.
+    /// A subnet stands in as the owner of accept rules that do not record which network needs them.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
         /// The comment of the rules.
         comment: String,
-        /// Whether the subnet also has accept rules whose network is recorded, which replace these rules.
+        /// Whether these rules are redundant, because the subnet also has newer accept rules that do record their
+        /// network.
         is_replaced: bool,
     },
 }
@@ -55,13 +59,14 @@ pub enum RuleOwnerId {
 pub struct RuleConflict {
     /// The error with which the installation would fail.
     pub error: KernelError,
-    /// An owner of the existing rule, if one is known. A rule with several owners causes one conflict for each.
+    /// The network or container to which the existing rule belongs, if known. A rule that belongs to several causes one
+    /// conflict for each.
     pub holder: Option<RuleOwnerId>,
 }
 
 impl RuleOwner {
-    /// Reads the owner from a rule comment that begins with an [`OwnerTag`]. `device` is empty if the rule names no
-    /// interface.
+    /// Reads from a rule's comment to which network or endpoint the rule belongs. The comment must begin with an
+    /// [`OwnerTag`]. `device` is empty if the rule names no interface.
     #[must_use]
     pub fn of_comment(comment: &str, device: &str, address: Option<IpAddr>) -> Option<Self> {
         let tag = OwnerTag::read(comment)?;

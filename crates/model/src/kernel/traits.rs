@@ -1,5 +1,7 @@
 //! The trait [`Kernel`], through which plugins read and change the network configuration. `linux::Linux` implements it
 //! for the real kernel, and `fake_kernel::FakeKernel` for tests.
+//!
+//! The *sandbox* is the network namespace of the container for which the plugin was called (`CNI_NETNS`).
 
 use std::net::IpAddr;
 
@@ -54,8 +56,8 @@ pub enum SearchResult {
     Found(OtherNetns),
     /// There is no such link.
     NotFound,
-    /// No such link was found, but the links of some namespace could not be listed. A container can cause that by
-    /// changing its links all the time.
+    /// No such link was found, but the links of some namespace could not be listed. So the link may exist. A container
+    /// can make the listing fail by changing its links all the time.
     Unknown,
 }
 
@@ -211,7 +213,7 @@ pub trait Kernel {
     /// has no addresses.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
-    /// Returns whether the sandbox has all rules of [`Kernel::set_ingress_target`].
+    /// Returns whether the sandbox has all the routing mesh's NAT rules that [`Kernel::set_ingress_target`] creates.
     fn has_ingress_target(&mut self, target: &IngressTarget) -> Result<bool, KernelError>;
 
     /// Files for state that cannot be stored in the kernel.

@@ -20,7 +20,7 @@ pub struct PortFlags {
 /// `IFLA_BRPORT_UNICAST_FLOOD`, `IFLA_BRPORT_MCAST_FLOOD` and `IFLA_BRPORT_BCAST_FLOOD` of a bridge port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Flood {
-    /// All frames without a known destination.
+    /// Floods broadcasts, multicasts and frames for unknown unicast addresses to the port.
     #[default]
     All,
     /// Broadcasts and multicasts, but no frames to an unknown unicast address.

@@ -33,8 +33,8 @@ pub struct LinkSpec {
     pub parent: Option<Parent>,
     /// The other end of a veth pair. One message creates both ends.
     pub peer: Option<Peer>,
-    /// A name under which the link is created before it is renamed. Kernels before 6.15 need this if a link in the
-    /// parent's namespace already has the final name.
+    /// A name under which the link is created before it is renamed. Kernels before 6.15 refuse to create a macvlan
+    /// `eth0` in a container, for example, if the parent's namespace also has an `eth0`.
     pub temporary_name: Option<String>,
     /// MTU in bytes; `None` is the kernel's default.
     pub mtu: Option<u32>,

@@ -26,11 +26,11 @@ const TO_SUBNET: u32 = 1025;
 /// Priority of the rules that drop all other packets of an internal network.
 const TO_OTHERS: u32 = 1026;
 
-/// Priority of the rule by which packets from a tunnel reach the host.
+/// Priority of the rule by which packets from the overlays' WireGuard device reach the host.
 const FROM_TUNNEL_TO_HOST: u32 = 1027;
-/// Priority of the rules for packets that may enter a tunnel.
+/// Priority of the rules for packets that may enter the overlays' WireGuard device.
 const INTO_TUNNEL: u32 = 1028;
-/// Priority of the rules that drop all other packets to and from a tunnel.
+/// Priority of the rules that drop all other packets to and from the overlays' WireGuard device.
 const NOT_INTO_TUNNEL: u32 = 1029;
 
 /// A policy routing rule.
@@ -77,9 +77,10 @@ impl RoutingRule {
         to_host.chain(to_subnets).chain(to_others).collect()
     }
 
-    /// Returns the rules that isolate the tunnel `device`, where `subnet` holds the tunnel addresses of the hosts. Only
-    /// this host and packets from the tunnel may reach `subnet`. Packets from the tunnel may reach only this host and
-    /// `subnet`.
+    /// Returns the rules that isolate the WireGuard tunnel `device`. `subnet` holds the hosts' addresses in the tunnel.
+    ///
+    /// - Only this host's own packets, and packets from the tunnel, may reach `subnet`.
+    /// - Packets from the tunnel may reach only this host and `subnet`.
     #[must_use]
     pub fn of_tunnels(device: &str, subnet: IpNet) -> Vec<Self> {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };

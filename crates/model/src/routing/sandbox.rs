@@ -1,4 +1,5 @@
-//! What `sbr` and `vrf` describe: links of the sandbox with routing tables of their own.
+//! The settings of the plugins `sbr` (source-based routing) and `vrf`. Both give a link in the container's network
+//! namespace (the *sandbox*) a separate routing table.
 
 use std::fmt;
 use std::net::IpAddr;
