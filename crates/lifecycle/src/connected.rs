@@ -1,4 +1,8 @@
-//! Lists endpoints by their links in the kernel, independently of any runtime's saved state.
+//! Lists the connected containers' interfaces (*endpoints*) from the kernel's links, independently of any runtime's
+//! saved state.
+//!
+//! Commands such as `cnm network rm` and `cnm prune` need the list to see whether a network is in use. ADD writes the
+//! network name, container id and interface name (an `Owner`) into the alias of each endpoint's link.
 
 use std::collections::HashSet;
 

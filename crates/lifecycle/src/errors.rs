@@ -23,7 +23,8 @@ pub(crate) fn missing(object: impl Display) -> Error {
     drift(object, "is missing")
 }
 
-/// Whether the outcome of a check is a difference ([`DRIFT`]). Any other error is passed on.
+/// Whether a check has found an object missing or different from its description (error code [`DRIFT`]). Any other
+/// error is passed on.
 pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
     match checked {
         Ok(()) => Ok(false),

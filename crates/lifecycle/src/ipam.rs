@@ -1,4 +1,4 @@
-//! The interface through which ADD, DEL and the other verbs call an IPAM plugin.
+//! The interface through which ADD, DEL and the other CNI commands call an IPAM plugin.
 
 use cni::{AddResult, Attachment, Error};
 
@@ -13,7 +13,8 @@ pub trait Ipam {
     fn is_dhcp(&self) -> bool {
         false
     }
-    /// Reserves the addresses in prevResult again, without releasing any. Returns `None` if the plugin has no REPAIR.
+    /// Reserves the addresses in prevResult again, without releasing any. Returns `None` if the plugin lacks REPAIR,
+    /// which is cnm's extension of CNI.
     fn repair(&self) -> Option<Result<(), Error>> {
         None
     }

@@ -1,4 +1,5 @@
-//! Deletes the objects that a network's endpoints share on this host.
+//! Deletes a network's shared objects, such as its bridge and masquerading rules, when DEL or GC has removed the last
+//! *endpoint* (container interface) on this host.
 //!
 //! Shared firewall rules are deleted with the last endpoint. Links are deleted with the last endpoint, too, or when GC
 //! finds no valid attachment, as the network's [`LinkLifetime`] says.
@@ -16,8 +17,9 @@ use crate::resources::routing::{rule, unreachable};
 
 /// Deletes a network's shared objects if it has no endpoint left on this host.
 ///
-/// Endpoints are counted by their link group, and every DEL takes its own link out of that group before it counts. So
-/// if the last two endpoints are deleted concurrently, at least one DEL finds the network empty.
+/// The links of a network's endpoints are all in one link group (`IFLA_GROUP`), by which they are counted. Every DEL
+/// takes its own link out of that group before it counts. So if the last two endpoints are deleted concurrently, at
+/// least one DEL finds the network empty.
 ///
 /// A concurrent ADD is safe, too. Either its link is counted here, or the ADD gets the host lock later and creates the
 /// missing shared objects again.

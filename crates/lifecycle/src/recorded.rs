@@ -1,4 +1,4 @@
-//! Reads prevResult: the result of ADD that the runtime has recorded.
+//! Reads prevResult: the result of ADD that the runtime has recorded, and passes to CHECK and DEL.
 
 use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
@@ -17,8 +17,8 @@ pub(crate) fn required_result<D: Driver>(
     }
 }
 
-/// Returns the interface of `owner` in prevResult. Fails if prevResult names another sandbox, or if the sandbox does
-/// not exist any more.
+/// Returns the container's interface (`owner.ifname`) in prevResult. Fails if prevResult names another sandbox, or if
+/// the sandbox does not exist any more.
 pub(crate) fn recorded_interface<'a, D: Driver>(
     kernel: &dyn Kernel,
     owner: &Owner,
@@ -37,7 +37,7 @@ pub(crate) fn recorded_interface<'a, D: Driver>(
     }
 }
 
-/// Returns the interface of `owner` in a result of ADD.
+/// Returns the container's interface (`owner.ifname`) in a result of ADD.
 pub(crate) fn sandbox_interface<'a>(result: &'a AddResult, owner: &Owner) -> Option<&'a Interface> {
     result.interfaces.iter().find(|link| link.name == owner.ifname && !link.sandbox.is_empty())
 }

@@ -1,4 +1,7 @@
-//! Selects whether CHECK and REPAIR examine the whole attachment, only its objects on the host, or only the essentials.
+//! Selects how much of a container's networking CHECK compares and REPAIR restores.
+//!
+//! The default is everything: the objects on the host, and in the container's network namespace (the *sandbox*).
+//! `cnm repair --watch` examines only the host, and Nomad gets a reduced CHECK.
 
 use model::{Intent, Netns, Resource};
 
@@ -7,10 +10,13 @@ use model::{Intent, Netns, Resource};
 pub enum Scope {
     /// The host and the sandbox.
     All,
-    /// Only the host. A container may have changed its interfaces and routes on purpose, for example for a VPN.
+    /// Only the objects on the host, for `cnm repair --watch`. A container may have changed its interfaces and routes
+    /// on purpose, for example for a VPN.
     Host,
-    /// Only the link, its addresses and the published ports. For Nomad, which kills a container whose CHECK fails, and
-    /// passes the current configuration even if it has changed since ADD.
+    /// Only the link, its addresses and the published ports.
+    ///
+    /// This scope is for Nomad, which passes the current configuration even if it has changed since ADD. A full CHECK
+    /// would then fail, and Nomad would kill the container.
     Essentials,
 }
 
@@ -20,7 +26,8 @@ impl Scope {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),
-            // CHECK compares the link and its addresses separately, with prevResult.
+            // Keep only the published ports. The link and its addresses are essential, too, but CHECK compares them
+            // directly with prevResult.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
     }

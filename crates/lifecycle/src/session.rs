@@ -74,7 +74,7 @@ impl<'kernel> Session<'kernel> {
     }
 
     /// Looks up a link for the result of ADD. A bridge that cnm has not created is looked up again, because it may have
-    /// taken the MAC address of its new port.
+    /// no fixed MAC address, and then may have taken the MAC address of its new port.
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })
@@ -177,7 +177,8 @@ impl<'kernel> Session<'kernel> {
         Ok(())
     }
 
-    /// Writes a sysctl. A read-only `/proc/sys` is no error if the sysctl already has the value, or is dispensable.
+    /// Writes a sysctl. A read-only `/proc/sys` is no error if the sysctl already has the value, or if the network
+    /// works safely without it (`is_dispensable`).
     pub(crate) fn write_sysctl(&mut self, sysctl: &Sysctl) -> Result<(), Error> {
         match self.kernel.set_sysctl(sysctl.netns, &sysctl.key, &sysctl.value) {
             Err(error) if error.errno == ENOENT && sysctl.optional => Ok(()),

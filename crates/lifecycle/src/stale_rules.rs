@@ -1,9 +1,14 @@
 //! Finds and deletes *stale* firewall rules: rules whose owner does not exist, for example after a saved ruleset was
-//! restored. A rule's *owner* is the network, endpoint, container or subnet for which the rule was created.
+//! restored.
 //!
-//! cnm recognises its endpoints by the marks (group and alias) on their links. Other projects' plugins set no such
-//! marks, so an endpoint that they have created is assumed to exist as long as the host has a link that could belong to
-//! it.
+//! A rule's *owner* is the network, endpoint, container or subnet for which the rule was created.
+//!
+//! An *endpoint* is a container's interface in one network. Whether it exists is read from the links:
+//!
+//! - cnm sets two *marks* on an endpoint's link: a link group that identifies the network, and an alias that identifies
+//!   the endpoint.
+//! - Other projects' plugins set no marks. Their endpoints are assumed to exist as long as the host has a link that
+//!   could belong to them.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -16,27 +21,32 @@ use model::{
 
 use crate::errors::Failures;
 
-/// Selects the networks in which rules that are not [traceable](RuleOwner::is_traceable) can count as stale. Such rules
-/// may belong to a reference plugin, or do not record the interface that leads to their owner.
+/// Selects where doubtful firewall rules may be deleted as stale.
+///
+/// A rule is doubtful (not [traceable](RuleOwner::is_traceable)) if it may belong to a reference plugin, or does not
+/// record the host interface that leads to its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untraceable {
-    /// Only in networks for which cnm has created links, and only if the rules lead to a bridge of the host.
+    /// Deletes rules of doubtful origin only in networks for which cnm has created links, and only if the rules lead to
+    /// a bridge of the host.
     OfOwnNetworks,
-    /// In any network. Used when existing rules conflict with an ADD.
+    /// Deletes stale rules of doubtful origin in any network. Used when existing rules conflict with an ADD.
     All,
 }
 
-/// Returns the owners of stale firewall rules.
+/// Returns the networks, endpoints, containers and subnets that are gone, but still have firewall rules.
 pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleOwnerId>, Error> {
     find(kernel, Untraceable::OfOwnNetworks)
 }
 
-/// Deletes stale firewall rules, and returns their owners.
+/// Deletes the firewall rules of networks, endpoints, containers and subnets that are gone. Returns whose rules were
+/// deleted.
 pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwnerId>, Error> {
     delete(kernel, Untraceable::OfOwnNetworks)
 }
 
-/// Deletes the stale firewall rules of the selected owners, and returns these owners.
+/// Deletes the firewall rules of networks, endpoints, containers and subnets that are gone and that `is_selected`
+/// accepts. Returns whose rules were deleted.
 pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
@@ -72,7 +82,7 @@ fn delete_selected(
     failures.into_result().map(|()| stale)
 }
 
-/// Returns the owners of the rules that [`delete`] would delete.
+/// Returns the networks, endpoints, containers and subnets whose rules [`delete`] would delete.
 pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
     let mut rule_owners = kernel.firewall().rule_owners()?;
     let links = kernel.select_links(&|_| true)?;
@@ -80,7 +90,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
     links.iter().for_each(|link| marks.add(link));
     rule_owners.retain(|rule_owner| !marks.has(&rule_owner.id));
 
-    // An owner is listed once for each port and address. Its rules are stale only if all its entries are stale.
+    // `rule_owners` lists a container or network once for each port and address. Its rules are stale only if all its
+    // entries are stale.
     let mut is_stale: HashMap<RuleOwnerId, bool> = HashMap::new();
     for rule_owner in rule_owners {
         let device = find_device(kernel, &links, &rule_owner)?;
@@ -99,16 +110,17 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // Rules are not stale while a link's alias or group names their owner. A macvlan or ipvlan has no link on the host,
-    // so search the sandboxes, too. Skip veth, ifb and VXLAN devices there: cnm labels these kinds only in the
-    // namespace in which it runs, so such a label comes from a nested cnm, as on a cluster node in a container.
+    // Rules are not stale while a link's alias or group names their container or network. A macvlan or ipvlan has no
+    // link on the host, so search the sandboxes, too. Skip veth, ifb and VXLAN devices there: cnm labels these kinds
+    // only in the namespace in which it runs, so such a label comes from a nested cnm, as on a cluster node in a
+    // container.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);
         }
         false
     })?;
-    // A namespace could not be listed, and any of the owners might be in it.
+    // Report nothing as stale if a namespace could not be listed: it might hold any of the missing containers.
     if searched == SearchResult::Unknown {
         return Ok(Vec::new());
     }
@@ -162,7 +174,7 @@ impl Marks {
         }
     }
 
-    /// Whether cnm has created a link for the rule owner's network.
+    /// Whether cnm has created a link for the network to which `id` belongs.
     fn has_network_of(&self, id: &RuleOwnerId) -> bool {
         id.network().is_some_and(|name| {
             [network_group(name), shared_group(name)].iter().any(|group| self.groups.contains(group))
@@ -170,7 +182,7 @@ impl Marks {
     }
 }
 
-/// Returns the host link through which the owner's rules expect to reach its container.
+/// Returns the host link through which some firewall rules expect to reach their container, usually a bridge.
 fn find_device<'a>(
     kernel: &mut dyn Kernel,
     links: &'a [Link],
@@ -191,11 +203,13 @@ fn find_device<'a>(
 }
 
 /// Whether the container for which a rule was created may still be attached to `device`, although no link's group or
-/// alias names the rule's owner. For example, another project's plugin may have attached the container.
+/// alias names that container.
+///
+/// For example, another project's plugin may have attached the container.
 fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
     let bridge = match &device.kind {
         LinkKind::Bridge { .. } => Some(device.index),
-        // The gateway of a VLAN. Its other end is a port of the bridge.
+        // This veth is a VLAN's gateway interface, such as `cni0.100`. Its other end is a port of the bridge.
         LinkKind::Veth if is_shared_group(device.group) => {
             links.iter().find(|port| port.index == device.parent).map(|port| port.master)
         }

@@ -29,8 +29,9 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
     let group = network_group(network);
     let uses = |link: &Link| link.group == group || is_on_created(link);
-    // In another namespace, links of these kinds do not show that this host's network is in use. If they are in the
-    // network's link group, they belong to a nested host, such as a cluster node in a container.
+    // cnm puts links of these kinds into a network's link group only in the namespace in which it runs. In another
+    // namespace, they belong to a nested host, such as a cluster node in a container, and do not use this host's
+    // network.
     let is_of_host = |link: &Link| {
         matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
     };

@@ -1,4 +1,5 @@
-//! Lets CHECK accept networks that 0.1.0-alpha and 0.1.0-beta have created.
+//! Lets CHECK accept networks that 0.1.0-alpha and 0.1.0-beta have created. Such networks may lack the policy routing
+//! rules and `unreachable` routes of later releases.
 
 use cni::Error;
 use model::{Kernel, SharedResource};

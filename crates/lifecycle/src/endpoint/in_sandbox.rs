@@ -1,8 +1,11 @@
 //! Endpoints whose only link is in the sandbox (the container's network namespace), such as a macvlan. On the host they
 //! have at most routes.
 //!
-//! The host finds such a link through the netns ID of the sandbox. The link is created in the network's link group. A
-//! second netlink message then sets the alias, which identifies the endpoint.
+//! DEL and GC must find such a link even without the sandbox's path. So they search all namespaces that have a netns ID
+//! on the host, and recognise the link by two labels:
+//!
+//! - The link group (`IFLA_GROUP`) identifies the network. It is set when the link is created.
+//! - The alias identifies the endpoint (`Owner`) by a pair of hashes, the *tag*. A second netlink message sets it.
 
 use std::collections::HashSet;
 

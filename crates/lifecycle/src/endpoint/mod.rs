@@ -1,4 +1,5 @@
-//! The link that connects a sandbox with its network.
+//! Creates, checks and deletes an *endpoint's* link: the interface that connects a container's network namespace (the
+//! *sandbox*) with a network.
 //!
 //! There are three kinds: a veth pair with one end on the host ([`on_host`]), a link that is only in the sandbox
 //! ([`in_sandbox`]), and a host link that is moved into the sandbox ([`moved`]).
@@ -42,9 +43,9 @@ pub(crate) fn create(
         return moved::take(kernel, owner, from).map(|()| None);
     }
 
-    // The host lock keeps a concurrent DEL or GC out in two cases. With `UntilLastEndpoint`, they would delete the
-    // network's links while the endpoint's link does not exist yet. With `InSandboxes`, they would delete the new link
-    // as stale while it has no alias yet.
+    // Take the host lock where a concurrent DEL or GC could delete what this ADD has just created:
+    // - `UntilLastEndpoint`: the network's links look unused until the endpoint's link exists.
+    // - `InSandboxes`: the endpoint's link looks stale until it has its alias.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -76,7 +77,7 @@ fn create_link(
         let Some(link) = link else { return Ok(None) };
 
         let mut spec = link.clone();
-        // A VLAN interface has the MAC address of its parent.
+        // Choose no MAC address for a VLAN interface: it inherits its parent's address.
         if spec.mac.is_none() && !matches!(spec.kind, LinkKind::Vlan { .. }) {
             // Set a random MAC address explicitly: udev would replace an address that the kernel chose.
             spec.mac = Some(session.kernel.random_mac());

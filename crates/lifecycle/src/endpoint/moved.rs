@@ -1,9 +1,9 @@
-//! Endpoints whose link is an existing host link, for example a network card: ADD moves it into the sandbox, and DEL
-//! gives it back.
+//! Lends an existing host link, such as a network card, to a container (plugin `host-device`). ADD moves the link into
+//! the container's network namespace (the *sandbox*), and DEL gives it back.
 //!
 //! The alias of the link records the attachment that uses the link (its *owner*), and the link's original settings on
-//! the host. The alias is set first and removed last, so DEL and GC find the link after a kill, and after the kernel
-//! has moved it back because the sandbox was deleted.
+//! the host. The alias is set first and removed last, so DEL and GC find the link even if a plugin was killed halfway,
+//! or if the kernel has moved it back because the sandbox was deleted.
 
 use std::collections::HashSet;
 
@@ -104,7 +104,8 @@ fn is_from_reference_plugin(link: &Link) -> bool {
     !link.alias.is_empty() && link.alias.len() <= 15 && !link.alias.contains(['/', ':', ' '])
 }
 
-/// Restores the links that were left on the host by attachments of `network` that are not `valid`.
+/// GC: restores the original name and settings of links that the kernel has moved back to the host from a deleted
+/// sandbox. Skips the links of other networks and of `valid` attachments.
 pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let network = OwnerTag::network_hash(network);
     let valid: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();

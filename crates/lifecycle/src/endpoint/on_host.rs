@@ -1,4 +1,5 @@
-//! Endpoints whose link is on the host and has its other end in the sandbox: veth pairs.
+//! Finds, checks, repairs and deletes container interfaces (*endpoints*) that are veth pairs, with one end on the host
+//! and the other in the container's network namespace (the *sandbox*).
 //!
 //! `owner` identifies an endpoint by network name, container id and interface name. cnm hashes these values into the
 //! host-side veth's name, and into a *tag* in the veth's alias. The reference plugins choose a random name instead.
@@ -25,9 +26,12 @@ use crate::veth::host_end;
 /// Deletes an endpoint. `link` is its host-side veth, if that exists. `known` describes its firewall rules, if the
 /// caller knows them.
 ///
-/// First, the veth is moved to another link group, so that it stops counting as an endpoint. Its bridge port is
-/// disabled, so that no packet passes unfiltered during the next steps. Then the firewall rules are deleted before the
-/// veth.
+/// The steps are:
+///
+/// - Move the veth out of the link group by which the network's remaining endpoints are counted.
+/// - Disable the veth's bridge port, so that no packet passes unfiltered during the next steps.
+/// - Delete the firewall rules, and the network's shared objects if this was the last endpoint.
+/// - Delete the veth.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
     owner: &Owner,

@@ -1,4 +1,7 @@
-//! Addresses of links.
+//! Adds, checks and repairs the IP addresses of links.
+//!
+//! An address on a host link, such as a bridge's gateway address, also gives the host a route to the subnet. So this
+//! module refuses an address whose subnet would divert the host's traffic, for example from its LAN.
 
 use std::net::IpAddr;
 
@@ -82,12 +85,14 @@ fn resolve_conflicts(
         // Add the address again: with a subnet's primary address, the kernel also deletes the secondary addresses.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
-    // A link that this call has created is finished: `ensure` has checked its address, and its MAC address is fixed.
+    // Skip the remaining steps for a link that this call has created: `ensure` has already checked the address for
+    // conflicts, and the link was created with a fixed MAC address.
     if session.has_created(name) {
         return Ok(());
     }
     refuse_conflict(session.kernel, name, net)?;
-    // Pin the bridge's MAC address. Otherwise it follows the ports, and is all zeros after the last port is deleted.
+    // Pin the bridge's MAC address. Otherwise the bridge takes the lowest address of its ports, and all zeros after the
+    // last port is deleted.
     if matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
@@ -95,7 +100,8 @@ fn resolve_conflicts(
     Ok(())
 }
 
-/// Whether a network's link may have only one of two addresses: both are IPv4, or their IPv6 subnets overlap.
+/// Whether two addresses conflict if they are on the same bridge or other shared link: both are IPv4, or their IPv6
+/// subnets overlap.
 pub(crate) fn are_competing(one: IpNet, other: IpNet) -> bool {
     (one.addr().is_ipv4() && other.addr().is_ipv4()) || one.contains(&other.addr()) || other.contains(&one.addr())
 }
@@ -205,14 +211,15 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // `None` if the gateway is outside of the link's subnets. It then has a host route, as in many clouds.
+        // `longest` is `None` if the gateway is outside of the link's subnets. The gateway then has a host route, as in
+        // many clouds.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(is_lost) {
             lost.push((route.link, format!("the host's default gateway {gateway}")));
         }
     }
     for (index, what) in lost {
-        // A link that is down has no routes.
+        // Skip a link that is down: it has no routes, so the host has no connection there to lose.
         let Some(other) = kernel.link(Netns::Host, &LinkName::Index(index))?.filter(|other| other.up) else {
             continue;
         };

@@ -1,8 +1,9 @@
 //! Installs, checks and repairs the firewall rules of an attachment.
 //!
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
-//! their endpoint or network does not exist any more. `Untraceable` says when to delete stale rules that may belong to
-//! a reference plugin: in all networks, or only in networks for which cnm has created links.
+//! their endpoint or network does not exist any more. Some stale rules cannot be told apart from a reference plugin's
+//! rules. `Untraceable` selects where these are deleted: in all networks, or only in networks for which cnm has created
+//! links.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -12,7 +13,7 @@ use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
 use crate::stale_rules::{self, Untraceable};
 
-/// Returns the firewall intents among `resources`.
+/// Returns the descriptions of the wanted firewall rules among `resources`.
 pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Vec<Intent> {
     resources.into_iter().filter_map(Resource::intent).cloned().collect()
 }
@@ -36,7 +37,8 @@ pub(crate) fn use_kernel_names(session: &mut Session<'_>, intents: &mut [Intent]
     Ok(())
 }
 
-/// Installs the firewall rules for `intents`. Deletes stale rules if they conflict, or were loaded from a saved file.
+/// Installs the firewall rules for `intents`. If an existing rule conflicts, or was loaded from a saved ruleset, also
+/// deletes the rules of containers and networks that are gone.
 pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());
@@ -51,7 +53,8 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
     }
 
-    // Ignore errors from deleting stale rules: other endpoints must not fail this call, and `cnm repair` reports them.
+    // Ignore errors from deleting stale rules: another container's rules must not make this call fail, and `cnm repair`
+    // reports the errors.
     match install_under_lock(kernel, owner, &without_waiting) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
             let _ = stale_rules::delete(kernel, Untraceable::All);
@@ -66,7 +69,8 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     Ok(kernel.firewall().add_to_zones()?)
 }
 
-/// Fails if [`install`] would fail because of rules that are not stale. Changes nothing.
+/// Fails if [`install`] would fail because of conflicting rules. Ignores the rules of containers and networks that are
+/// gone, because `install` would delete them. Changes nothing.
 pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     let conflicts = kernel.firewall().find_conflicts(owner, intents)?;
     if conflicts.is_empty() {
@@ -78,14 +82,15 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
 }
 
-/// Installs the rules under the host lock, so that the DEL of the network's last endpoint cannot delete shared rules
-/// that were just found to exist.
+/// Installs the rules under the host lock. Without the lock, this call could skip a shared rule because it exists, just
+/// before the DEL of the network's last endpoint deletes that rule.
 fn install_under_lock(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
     let mode = if kernel.firewall().needs_exclusive_lock(intents) { LockMode::Exclusive } else { LockMode::Shared };
     HostLock::take(kernel, mode)?.kernel().firewall().install(owner, intents)
 }
 
-/// Compares an endpoint's firewall intents with the installed rules, and fails with the first difference.
+/// Compares an endpoint's wanted firewall rules (`intents`) with the installed rules, and fails with the first
+/// difference.
 pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
     if intents.is_empty() {
         return Ok(());

@@ -1,4 +1,8 @@
-//! Links of the host that a network shares: bridges, VXLAN devices, the veth pair of a VLAN gateway.
+//! Creates, checks and repairs *shared* links: the host links that serve all containers of a network, such as a bridge,
+//! a VXLAN device, or the veth pair of a VLAN gateway.
+//!
+//! cnm recognises the links that it has created by their alias and link group, which both identify the network. A link
+//! that another program has created is called *foreign*.
 
 use cni::{Code, Error};
 use model::errno::{EEXIST, EOPNOTSUPP};
@@ -55,7 +59,7 @@ pub(super) fn check_existing(
     lifetime: LinkLifetime,
     resources: &[SharedResource],
 ) -> Result<(), Error> {
-    // For a single link, the check in `ensure` is early enough, and saves a lookup.
+    // Skip a network with a single link, to save a lookup: `ensure` checks that link before it changes anything.
     if resources.iter().filter(|resource| matches!(resource, SharedResource::Link(_))).count() < 2 {
         return Ok(());
     }
@@ -128,8 +132,8 @@ fn set_announcements(session: &mut Session<'_>, keys: &[String], value: &str) {
     }
 }
 
-/// Writes the network into the alias of a shared link. This needs a separate request: the kernel ignores the alias when
-/// a link is created.
+/// Writes the network's name into the alias of a shared link. This needs a separate request: the kernel ignores the
+/// alias when a link is created.
 pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -> Result<(), Error> {
     if link.alias.is_empty() && link.group == shared_group(network) {
         session.apply(Netns::Host, Change::Alias(LinkName::Index(link.index), Owner::network_alias(network)))?;
@@ -238,8 +242,10 @@ pub(crate) fn foreign_links(
     Ok(names)
 }
 
-/// Fails if one of the `foreign` links is missing or down. cnm does not restore such a link: the program that owns it
-/// may have stopped it on purpose, or be about to create it again.
+/// Fails if a link that another program has created (listed in `foreign`) is missing or down.
+///
+/// cnm does not restore such a link: the program that owns it may have stopped it on purpose, or be about to create it
+/// again.
 pub(crate) fn require_foreign(
     session: &mut Session<'_>,
     resources: &[SharedResource],

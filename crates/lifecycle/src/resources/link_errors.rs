@@ -142,7 +142,8 @@ fn other_use(kind: &LinkKind, parent: &str) -> Error {
     ))
 }
 
-/// Returns an error if the new macvlan or its `sibling` is in mode passthru, which needs the parent for itself.
+/// Returns an error if the new macvlan, or an existing macvlan on the same parent (`sibling`), is in mode passthru,
+/// which needs the parent for itself.
 fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Option<Error> {
     let (LinkKind::Macvlan { mode: wanted, .. }, LinkKind::Macvlan { mode, .. }) = (wanted, &sibling.kind) else {
         return None;
@@ -150,7 +151,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
-    // In cnm's alias, the endpoint's names follow the addresses. Escape them: the container can change the alias.
+    // cnm's alias ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`. Print these names, but escape them: the
+    // container can change the alias.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("the endpoint with {}", names.escape_debug()),

@@ -1,4 +1,5 @@
-//! Sandboxes that have only a loopback device.
+//! Checks of a container's network namespace (the *sandbox*) for the plugins `loopback` and `none`, which only bring up
+//! `lo`.
 
 use cni::Error;
 use model::{LinkName, Netns};

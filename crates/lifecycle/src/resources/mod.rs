@@ -2,6 +2,9 @@
 //!
 //! A *resource* is a kernel object or setting that a plugin has described, such as an address, a route or a sysctl. It
 //! belongs to one endpoint, or is shared by all endpoints of a network.
+//!
+//! In the submodules, `ensure` creates a shared resource unless it exists, and `check` fails if a resource is missing
+//! or differs from its description.
 
 pub(crate) mod address;
 pub(crate) mod bridge;
@@ -59,7 +62,8 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     session.flush()
 }
 
-/// Creates a network's missing shared resources, in order. Existing objects are not changed, and not dumped by netlink.
+/// Creates a network's missing shared resources, in order. Existing objects are reused. Every ADD runs this, so it
+/// avoids netlink dumps where it can.
 pub(crate) fn ensure_all(
     session: &mut Session<'_>,
     network: &str,

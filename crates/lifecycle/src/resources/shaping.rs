@@ -47,8 +47,10 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     Ok(())
 }
 
-/// Corrects the name of the ifb device in the result of ADD. The plugin writes the usual name, but the second interface
-/// of a container on a network has a device with another name ([`Owner::second_ifb_name`]).
+/// Corrects the name of the ifb device in the result of ADD.
+///
+/// The plugin assumes a name that is derived from the network and the container id. If the container has two interfaces
+/// in the network, the second ifb device has another name ([`Owner::second_ifb_name`]).
 pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
     let usual = owner.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;
@@ -165,8 +167,8 @@ fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> 
     apply_all(kernel, Netns::Host, changes, &[ENOENT, ENODEV, EINVAL])
 }
 
-/// Deletes the limits of `owner`: first the qdiscs at the host's end of the veth pair, if that can be found, then the
-/// ifb device.
+/// Deletes an attachment's rate limits: first the qdiscs at the host's end of the veth pair, if that can be found, then
+/// the ifb device.
 pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let mut failures = Failures::default();
     let ifb = failures.or_default(ifb::find(kernel, owner));

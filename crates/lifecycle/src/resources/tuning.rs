@@ -57,8 +57,10 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     kernel.state_files().write(directory, &name, &new).map_err(|error| Error::new(Code::Io, error.to_string()))
 }
 
-/// Restores the saved settings and deletes the file. It never fails, as in the reference plugin: an error would keep
-/// the rest of the chain from being detached. If the kernel refuses a change, the file stays for the next DEL.
+/// Restores the saved settings and deletes the file.
+///
+/// It never fails, as in the reference plugin: after an error, the runtime would skip the DEL of the remaining plugins.
+/// If the kernel refuses a change, the file stays for the next DEL.
 pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     let name = SavedAttributes::file_name(owner);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
@@ -80,8 +82,8 @@ fn restore_link(kernel: &mut dyn Kernel, owner: &Owner, saved: &Attributes) -> b
     }
 }
 
-/// Deletes the files of attachments of `network` that are not `valid`. Files of the reference plugin do not say which
-/// network they belong to, and stay.
+/// GC: deletes the files with the saved link settings for attachments of `network` that are not `valid`. Files of the
+/// reference plugin do not say which network they belong to, and stay.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn Kernel,
     network: &str,

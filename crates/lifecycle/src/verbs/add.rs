@@ -1,4 +1,7 @@
 //! ADD: creates the network and the endpoint's link, gets addresses from IPAM, and configures the endpoint.
+//!
+//! An *endpoint* is a container's interface in one network; `owner` identifies it. The *driver*, such as `bridge`, only
+//! describes the kernel objects (*resources*) and firewall rules (*intents*) that this module creates.
 
 use cni::{AddResult, Error, Request};
 use model::interface::has_family;

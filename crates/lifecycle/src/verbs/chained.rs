@@ -1,4 +1,8 @@
-//! The verbs of chained plugins, which add something to an attachment that the plugins before them have created.
+//! ADD, DEL, CHECK, REPAIR and GC for chained plugins such as `portmap`, which add something to the container interface
+//! that an earlier plugin has created.
+//!
+//! `owner` identifies that interface (the *attachment*). The plugin's method `adjust` only describes the kernel objects
+//! (*resources*) and firewall rules (*intents*); this module creates, compares and deletes them.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -16,7 +20,7 @@ use crate::resources::routing::{source_routing, unreachable, vrf};
 use crate::resources::{self, firewall, ingress_target, shaping, tuning};
 use crate::session::{CallState, Session};
 
-/// ADD: adds what the plugin describes to the attachment of `owner`. `previous` is the result of the plugins before it.
+/// ADD: adds what the plugin describes to the attachment `owner`. `previous` is the result of the plugins before it.
 ///
 /// # Errors
 /// A failed ADD is rolled back. If the rollback fails, too, the error's details say what could not be removed.
@@ -54,7 +58,7 @@ fn apply(
     Ok(result)
 }
 
-/// DEL: removes what the plugin has added to the attachment of `owner`. `previous` is the result of the chain, if the
+/// DEL: removes what the plugin has added to the attachment `owner`. `previous` is the result of the chain, if the
 /// runtime has kept it; rules of the reference plugins can only be found by its addresses.
 ///
 /// # Errors
@@ -74,7 +78,7 @@ pub fn del_chained<C: Chained>(
     delete(&plugin.cleanups(owner), kernel, owner, &intents, &addresses)
 }
 
-/// Removes the objects that chained plugins have created for `owner`. Does not need the plugins' configurations.
+/// Removes the objects that chained plugins have created for an attachment. Does not need the plugins' configurations.
 ///
 /// # Errors
 /// Tries every step, and reports all failures in one error.
@@ -97,7 +101,7 @@ fn delete(
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, owner, Some(intents))),
             Cleanup::Tuning(directory) => {
                 tuning::restore(kernel, owner, directory);
-                // Ignore errors, like `restore`: they would keep the rest of the chain from being detached.
+                // Ignore errors, like `restore`: after an error, the runtime would skip the remaining plugins' DEL.
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),

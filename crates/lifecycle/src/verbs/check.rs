@@ -1,5 +1,8 @@
 //! CHECK: compares the kernel's state with the driver's description and with prevResult. Objects that ADD does not
 //! create are ignored.
+//!
+//! The *driver*, such as `bridge`, describes the same kernel objects (*resources*) and firewall rules (*intents*) as in
+//! ADD. `owner` identifies the container's interface (the *endpoint*).
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
@@ -14,7 +17,8 @@ use crate::session::{CallState, Session};
 use crate::{Scope, Verbs, upgrade};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Compares the attachment of `owner` with its description and with `previous`. `sandbox` is `CNI_NETNS`.
+    /// Compares an attachment's kernel objects with the driver's description and with prevResult (`previous`).
+    /// `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// The first object that is missing or different.
@@ -39,7 +43,7 @@ impl<D: Driver> Verbs<'_, D> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
-        // The reduced CHECK only requires that the link exists and has its addresses.
+        // Nomad's reduced CHECK only requires that the link exists and has its addresses.
         if scope == Scope::Essentials {
             match &endpoint.link {
                 Some(link) if link.netns == Netns::Host => drop(on_host::find_recorded(session, link, previous)?),

@@ -1,4 +1,7 @@
 //! DEL, and the clean-up after a failed ADD. Every step is tried, and objects that do not exist are no error.
+//!
+//! `owner` identifies the container's interface (the *endpoint*). The runtime may call DEL without prevResult, so ADD
+//! also stores the container's addresses in the alias of the host-side veth.
 
 use cni::{AddResult, Error, Ip};
 use model::errno::ENODEV;
@@ -12,8 +15,11 @@ use crate::resources::firewall::intents;
 use crate::{Ipam, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Detaches `owner`. `previous` is the result of ADD, if the runtime has kept it. The addresses are released last,
-    /// so no other container gets an address that is still in use.
+    /// Disconnects a container's interface (`owner`) from the network. `previous` is the result of ADD, if the runtime
+    /// has kept it.
+    ///
+    /// The addresses are released last, so that no other container gets an address that is still in use. Only a DHCP
+    /// lease is released first, because the release is sent through the container's link.
     ///
     /// # Errors
     /// Tries every step, and reports all failures in one error.
@@ -134,7 +140,9 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 }
 
 /// Reconstructs which firewall rules (intents) ADD has requested for an endpoint, from the addresses in `result`.
-/// Returns `None` if `result` lacks a needed value; the firewall then has to search all rules for this endpoint's.
+///
+/// Returns `None` if `result` lacks a needed value; the firewall then has to search all rules to find the endpoint's
+/// rules.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));

@@ -1,4 +1,5 @@
-//! GC: removes everything of a network that belongs to no valid attachment.
+//! GC: removes a network's links, firewall rules and address reservations that belong to none of the attachments which
+//! the runtime lists as valid.
 
 use cni::{Attachment, Error};
 use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};

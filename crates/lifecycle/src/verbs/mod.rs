@@ -14,7 +14,7 @@ use cni::Request;
 
 use crate::{Ipam, Scope};
 
-/// A driver and its IPAM plugin, for one call.
+/// Runs the CNI commands (ADD, DEL and the others) for a network driver, such as `bridge`, and its IPAM plugin.
 pub struct Verbs<'a, D> {
     pub(crate) driver: &'a D,
     pub(crate) ipam: Option<&'a dyn Ipam>,
@@ -29,8 +29,10 @@ impl<'a, D> Verbs<'a, D> {
         Self { driver, ipam, request: None, scope: Scope::All }
     }
 
-    /// Lets the request decide whether a default route may replace the container's gateway
-    /// ([`model::configuration::may_replace_gateway`]). Without a request, the first network stays the gateway.
+    /// Passes the CNI request, which decides, for example, whether this network's default route may override another
+    /// network's ([`model::configuration::may_replace_gateway`]).
+    ///
+    /// Without a request, the container keeps using the default route of its first network.
     #[must_use]
     pub const fn with_request(self, request: &'a Request) -> Self {
         Self { request: Some(request), ..self }

@@ -1,7 +1,9 @@
-//! REPAIR: restores what CHECK finds missing or different, for an attachment that stays connected.
+//! REPAIR: restores what CHECK finds missing or different, for a container that stays connected. REPAIR is cnm's
+//! extension of CNI, and `cnm repair` calls it.
 //!
-//! Each object is compared first, and only objects that differ are changed. So connections that work are not
-//! interrupted. Nothing is deleted or released. The caller holds the endpoint's lock, so no DEL runs at the same time.
+//! Each object is compared first, and only objects that differ from the driver's description are changed. So
+//! connections that work are not interrupted. The container's interface (the *endpoint*) is never deleted, and its
+//! addresses are never released. The caller holds a file lock for the endpoint, so its DEL cannot run at the same time.
 
 use cni::{AddResult, Code, Error, Interface, Request};
 use model::{
@@ -18,8 +20,8 @@ use crate::session::{CallState, Session};
 use crate::{Ipam, Scope, Verbs};
 
 impl<D: Driver> Verbs<'_, D> {
-    /// Restores the attachment of `owner`, and what its network shares. `sandbox` is `CNI_NETNS`, and `previous` the
-    /// result of ADD.
+    /// Restores an attachment's objects, and its network's shared objects such as the bridge. `sandbox` is `CNI_NETNS`,
+    /// and `previous` the result of ADD.
     ///
     /// # Errors
     /// Fails if an object cannot be restored. A deleted endpoint link needs a new ADD; nothing is changed in that case.

@@ -1,4 +1,4 @@
-//! Flags of bridge ports.
+//! Sets and checks the flags of bridge ports, such as hairpin mode and isolation (`bridge link set`).
 
 use cni::Error;
 use model::{Change, LinkName, Netns, PortFlags};

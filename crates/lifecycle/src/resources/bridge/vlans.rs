@@ -1,4 +1,4 @@
-//! VLANs of bridge ports.
+//! Sets and checks the VLANs of bridge ports (`bridge vlan`), for the keys `vlan` and `vlanTrunk`.
 
 use std::collections::BTreeMap;
 
@@ -36,9 +36,11 @@ pub(crate) fn ensure(
     session.flush()
 }
 
-/// Checks that a bridge port has the given VLANs. An additional VLAN breaks the separation of networks, so it is an
-/// error unless `keep_default` is set. Ports without an alias are exempt: they come from the reference plugin, whose
-/// older versions (1.1.1) always keep the default VLAN.
+/// Checks that a bridge port has the given VLANs.
+///
+/// An additional VLAN breaks the separation of networks, so it is an error unless `keep_default` is set. Ports without
+/// an alias are exempt: cnm sets an alias on its ports, so these come from the reference plugin, whose older versions
+/// (1.1.1) always keep the default VLAN.
 pub(crate) fn check(
     session: &mut Session<'_>,
     link: &str,

@@ -47,7 +47,8 @@ fn keep_accepting_advertisements(session: &mut Session<'_>) -> Result<(), Error>
     session.write_sysctl(&accept_advertisements(MARKED_LINK))
 }
 
-/// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding, and so ignore router advertisements.
+/// Returns the uplinks that have appeared since cnm has enabled IPv6 forwarding. They still have `accept_ra` 1, with
+/// which a forwarding host ignores router advertisements.
 pub fn uplinks_without_advertisements(kernel: &mut dyn Kernel) -> Result<Vec<Link>, Error> {
     for Sysctl { key, value, .. } in [accept_advertisements(MARKED_LINK), sysctl(Family::V6)] {
         if kernel.sysctl(Netns::Host, &key)? != Some(value) {
@@ -70,8 +71,8 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
 /// Normally only links with a default route count. Other links may lead to containers, whose router advertisements the
 /// host must not accept.
 ///
-/// A host without an IPv4 default route may still be booting. Then every link without a master also counts, if
-/// `may_be_uplink` selects it.
+/// A host without an IPv4 default route may still be booting, so its uplink may have no route yet. Then every link
+/// without a master also counts, if `may_be_uplink` selects it.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;
     let mut links = Vec::new();

@@ -55,8 +55,8 @@ pub(crate) fn set_missing_default_metrics(
     Ok(())
 }
 
-/// Removes the default routes from `resources` that another network of a pod has replaced. Multus does that for the
-/// annotation `default-route`.
+/// Omits a pod's default route from `resources` if another of the pod's networks provides one. Multus deletes the
+/// original route for the annotation `default-route`, so CHECK and REPAIR must not expect it.
 pub(crate) fn omit_replaced_defaults(
     session: &mut Session<'_>,
     request: Option<&Request>,
@@ -95,9 +95,11 @@ fn is_default(route: &Route) -> bool {
 /// A route keeps its configured metric if its link is the sandbox's first, or if it
 /// [may replace the gateway](may_replace_gateway): in a Kubernetes pod, or if `ipam.routes` specifies the gateway.
 ///
-/// Any other route must not reroute open connections. If a metric is configured, the route gets the first free metric
-/// from that value on. Otherwise it gets a higher metric than all other default routes, and so takes over only when
-/// they are deleted.
+/// Any other route belongs to an additional network, and must not divert the container's open connections:
+///
+/// - If a metric is configured, the route gets the first free metric from that value on.
+/// - Without one, the route gets a higher metric than all other default routes, and so takes over only when they are
+///   deleted.
 fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);

@@ -1,4 +1,5 @@
-//! Policy routing rules.
+//! Checks and deletes the host's policy routing rules (`ip rule`) that keep an internal network's packets from reaching
+//! other networks.
 
 use cni::Error;
 use model::errno::ENOENT;
@@ -7,8 +8,8 @@ use model::{Change, Kernel, Netns, RoutingRule};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: it then lacks
-/// policy routing or IPv6.
+/// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: a kernel
+/// always has default rules, unless it lacks policy routing or IPv6.
 pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
     let has_rules = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());

@@ -1,4 +1,5 @@
-//! Source-based routing in the sandbox, so that packets leave through the link that has their source address.
+//! Sets up source-based routing in a container's network namespace (the *sandbox*) for the plugin `sbr`, so that
+//! packets leave through the link that has their source address.
 //!
 //! Each address gets a rule (`ip rule add from ADDRESS lookup TABLE`), whose routing table holds the link's routes.
 
@@ -114,8 +115,10 @@ fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
     }
 }
 
-/// Returns the routes to copy from `main` into a source address's table: routes whose gateway or preferred source is in
-/// its subnet, and on-link routes, except to the subnets of the other addresses.
+/// Returns the routes to copy from `main` into a source address's table:
+///
+/// - Routes whose gateway, or else preferred source, is in the address's subnet.
+/// - Routes with neither, unless they lead to the subnet of another of the link's addresses.
 fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
     let subnet = source.address;
     let mut copies = Vec::new();
@@ -144,7 +147,8 @@ fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<
     copies
 }
 
-/// Returns the default route via the gateway of an address, unless `table` has it or gets it from `main`.
+/// Returns the default route via `source`'s gateway that must be added to `table`. `None` if the table already has that
+/// route, or if the route will be copied from `main`.
 fn missing_default_route(source: &Source, routes: &[Route], table: u32) -> Option<Route> {
     let gateway = source.gateway?;
     let exists =

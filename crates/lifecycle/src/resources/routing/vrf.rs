@@ -1,4 +1,7 @@
-//! VRFs of the sandbox, and the links that belong to them.
+//! Puts a container's interface into a VRF, for the plugin `vrf`.
+//!
+//! The VRF is a device with its own routing table in the container's network namespace (the *sandbox*). The interfaces
+//! that belong to the VRF are its *ports*.
 
 use cni::Error;
 use ipnet::IpNet;

@@ -77,7 +77,7 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
     Err(refusal.map_or_else(|| Error::internal("no name for an ifb device"), Error::from))
 }
 
-/// Finds the ifb device of `owner`. Prefers cnm's device to a device that the reference plugin has created.
+/// Finds an attachment's ifb device. Prefers cnm's device to a device that the reference plugin has created.
 pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>, Error> {
     let mut reference = None;
     for name in [owner.ifb_name(), owner.second_ifb_name()] {
@@ -95,8 +95,8 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
 /// which network they belong to, and stay.
 pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
     let keep: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
-    // Include the group of links that are being deleted: a killed GC may have left devices in it. The names of all ifb
-    // devices of `bandwidth` begin with `bwp`.
+    // GC moves links into `leaving_group` to delete them all at once. Search that group, too, because a killed GC may
+    // have left devices in it. The names of all ifb devices of `bandwidth` begin with `bwp`.
     let groups = [network_group(network), leaving_group(network)];
     let is_garbage = |link: &Link| {
         link.kind == LinkKind::Ifb

@@ -1,4 +1,7 @@
-//! STATUS: whether the host has what ADD will need.
+//! STATUS: checks whether the host has what ADD will need, without creating anything.
+//!
+//! The driver describes the objects for an imaginary container, and this module checks them against the host. CNI
+//! defines two error codes for STATUS: 50 means that ADD would fail, and 51 that containers have limited connectivity.
 
 mod next_add;
 mod sample_lease;
@@ -62,7 +65,7 @@ struct SampleAdd<'a> {
     /// Calls `Driver::join`, which describes the gateway, routes and firewall rules for an IPAM result (a lease).
     join: &'a dyn Fn(AddResult) -> Result<Join, Error>,
     request: Option<&'a Request>,
-    /// The driver's replacement for the request's `ipam`.
+    /// The `ipam` object that the driver passes to the IPAM plugin instead of the configured one, if any.
     ipam_conf: Option<&'a Json>,
 }
 
@@ -216,7 +219,8 @@ fn check_links(
     for resource in &network.resources {
         // STATUS is called without a sandbox, so parents in a sandbox cannot be checked.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
-            // A passthru macvlan network is full with one container. Do not report that to runtimes as a failure.
+            // A passthru macvlan network is full with one container. Skip the check for conflicts on the parent if a
+            // runtime asks, because it would treat a full network as broken.
             let is_passthru =
                 |link: &LinkSpec| matches!(link.kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
@@ -242,7 +246,7 @@ fn check_parent(
 ) -> Result<(), Error> {
     let is_missing = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none();
     if is_missing && let Some(vlan) = created_as {
-        // ADD creates the VLAN interface with the MTU of its parent, and cannot bring it up while that is down.
+        // ADD creates the VLAN interface with the MTU of its parent, and cannot bring it up while the parent is down.
         check_kernel_features(kernel, KernelFeature::of_link(&vlan.kind))?;
         let parent = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
         return check_mtu(mtu, parent.mtu).and_then(|()| refuse_down(&parent)).map_err(not_available);

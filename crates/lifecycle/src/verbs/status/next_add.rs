@@ -1,8 +1,10 @@
 //! Predicts whether the next ADD would fail, with checks that only `cnm status` runs.
 //!
-//! A runtime's STATUS skips these checks for three reasons. Running containers still work. Some failures depend on the
-//! addresses that the next container gets. Other failures, such as a full bridge, are resolved by a DEL, but Nomad
-//! skips DEL after a failed STATUS.
+//! When a runtime calls STATUS, these checks are skipped, because an error would do more harm than good:
+//!
+//! - Running containers still work, but containerd would report the whole node as not ready.
+//! - Some failures depend on the addresses that the next container gets, so its ADD may succeed.
+//! - Other failures, such as a full bridge, are resolved by a DEL, but Nomad skips DEL after a failed STATUS.
 
 use cni::Error;
 use ipnet::IpNet;
@@ -40,7 +42,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
             // Do not test whether sysctls are writable. STATUS may run in a pod whose `/proc/sys` is read-only, whereas
             // the runtime calls ADD on the host.
             SharedResource::Sysctl(_) | SharedResource::IpForwarding { .. } => {}
-            // ADD accepts or overwrites what exists.
+            // These objects cannot conflict: ADD accepts or overwrites an existing one.
             SharedResource::Port { .. }
             | SharedResource::Vlans { .. }
             | SharedResource::Up { .. }
@@ -113,7 +115,8 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
     Err(unusable(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
 }
 
-/// Fails if the host link `name` has another address in place of `wanted`, one of the addresses in `resources`.
+/// Fails if the host link `name` has an address that conflicts with the gateway address `wanted`. `resources` contains
+/// all of the network's gateway addresses.
 fn refuse_other_address(
     session: &mut Session<'_>,
     name: &str,

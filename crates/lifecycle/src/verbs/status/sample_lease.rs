@@ -5,7 +5,8 @@ use cni::json::{Json, Node};
 use cni::{AddResult, Ip, Request};
 use model::interface::first_address;
 
-/// Returns a lease with each subnet of `host-local` and its gateway. The lease is empty for other IPAM plugins.
+/// Returns an IPAM result with each configured subnet of `host-local` and its gateway. The result is empty for other
+/// IPAM plugins.
 ///
 /// The subnet's network address stands for the container's address. `ipam_conf` replaces the request's `ipam`. Invalid
 /// ranges are skipped: the IPAM plugin reports them.
