@@ -1,4 +1,5 @@
-//! Sends independent changes of links, addresses, routes and rules, many at once.
+//! Encodes changes of links, addresses, routes and rules as netlink messages, and sends many with one system call. A
+//! change that fails does not stop the others.
 
 use model::{Change, KernelError, LinkName, Netns};
 use netlink::{Batch, Refusal};
@@ -68,7 +69,8 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
 
 /// Returns the error for a change that the kernel has refused.
 fn error_of(change: &Change, netns: Netns, mut refusal: Refusal) -> KernelError {
-    // The kernel returns EINVAL if the other namespace was deleted. Its links were deleted with it.
+    // The kernel returns EINVAL if the other namespace was deleted. The link was deleted with the namespace, so report
+    // ENODEV (no such link).
     if matches!(change, Change::DeleteInOtherNetns(..)) && refusal.errno == Errno::EINVAL as i32 {
         refusal.errno = Errno::ENODEV as i32;
     }

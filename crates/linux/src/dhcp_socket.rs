@@ -1,4 +1,5 @@
-//! The socket of a DHCP client, on a link that may have no address (packet(7)).
+//! The socket of the DHCP client. It is a packet socket (packet(7)), because the container's link has no IP address
+//! until the client has got a lease.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};

@@ -44,7 +44,7 @@ impl Linux {
         })
     }
 
-    /// Sets what [`Kernel::dns_server`] returns.
+    /// Sets the container DNS server that [`Kernel::dns_server`] returns.
     #[must_use]
     pub fn with_dns_server(mut self, server: impl DnsServer + Send + Sync + 'static) -> Self {
         self.dns_server = Some(Box::new(server));

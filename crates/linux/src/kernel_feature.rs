@@ -1,4 +1,5 @@
-//! Checks whether the kernel has an optional feature, without creating anything.
+//! Checks whether the kernel has an optional feature, without creating anything. STATUS uses this to report a missing
+//! module before an ADD fails.
 //!
 //! - A qdisc or a tc action is tested by a request to create it without its required options. The request fails with
 //!   `EINVAL` if the kernel supports the kind, and with `ENOENT` if not. Its only effect is that the module is loaded.
@@ -8,7 +9,7 @@
 //! - The ingress qdisc and the classifier u32 cannot be tested by an invalid request. Their modules are looked up in
 //!   `/sys/module`, and then by a dry run of modprobe(8).
 //!
-//! If the host has no `modules.dep`, every module is assumed to be available.
+//! If the host has no `modules.dep`, modprobe(8) cannot look modules up. Every module is then assumed to be available.
 
 use std::path::Path;
 use std::time::Duration;

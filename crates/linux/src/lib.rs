@@ -1,4 +1,5 @@
-//! The kernel of this host, as `lifecycle` uses it: [`Linux`] implements [`model::Kernel`].
+//! Reads and changes the running kernel's network configuration. [`Linux`] implements [`model::Kernel`], the trait
+//! through which the crate `lifecycle` executes the CNI commands.
 //!
 //! Each kind of object has one module, with its netlink messages and the functions that send them: `link`, `address`,
 //! `route`, `rule`, `neighbour` (also forwarding tables), `tc` (queueing disciplines), `sysctl`, `state_files`.

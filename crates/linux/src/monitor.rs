@@ -1,4 +1,5 @@
-//! Watches the host's links, addresses, routing rules and forwarding for changes that may cut off containers.
+//! Watches the host's links, addresses, routing rules and forwarding for changes that may cut off containers, so that
+//! `cnm repair --watch` can react to them.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -30,7 +31,7 @@ const ROUTE_HEADER: usize = 12;
 const NETCONF_HEADER: usize = 4;
 const NETCONFA_IFINDEX: u16 = 1;
 const NETCONFA_FORWARDING: u16 = 2;
-/// The index of `net.ipv4.conf.all`.
+/// The pseudo link index by which notifications refer to the sysctls for all interfaces, such as `net.ipv4.conf.all`.
 const NETCONFA_IFINDEX_ALL: u32 = u32::MAX;
 
 /// A change of the host's network configuration.
@@ -46,7 +47,7 @@ pub enum HostChange {
     RuleDeleted,
     /// Forwarding was switched off for all interfaces.
     ForwardingDisabled,
-    /// The kernel has dropped notifications.
+    /// The kernel has dropped notifications, so anything may have changed.
     Unknown,
 }
 

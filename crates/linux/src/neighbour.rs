@@ -13,8 +13,10 @@ use nix::libc::{
 use crate::rtnetlink::{AF_BRIDGE, family, parse_ip};
 use crate::sockets::Sockets;
 
-/// The entry is from a control plane. The kernel never removes it because of its age, and does not count it for the
-/// limits of neighbour tables (`gc_thresh3`).
+/// The flag `extern_learn`, for entries that a control plane such as `overlay-agent` writes.
+///
+/// The kernel never removes such an entry because of its age, and does not count it for the limits of neighbour tables
+/// (`gc_thresh3`).
 const NTF_EXT_LEARNED: u8 = 0x10;
 /// Length of `struct ndmsg`.
 const HEADER: usize = 12;
@@ -61,9 +63,9 @@ impl From<&Neighbour> for Entry {
 /// The program that has written a forwarding or neighbour entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// A plugin, for an endpoint of this host.
+    /// A CNI plugin has written the entry, for a container on this host.
     Local,
-    /// A control plane, for an endpoint of another host (`extern_learn`).
+    /// A control plane such as `overlay-agent` has written the entry, for a container on another host (`extern_learn`).
     ControlPlane,
 }
 

@@ -1,4 +1,5 @@
-//! The network namespace of a sandbox: [`Sandbox::open`] checks it, [`SandboxNetns::enter`] runs code in it.
+//! Access to a container's network namespace (the *sandbox*). [`Sandbox::open`] opens and validates it, and
+//! [`SandboxNetns::enter`] runs code in it.
 
 use std::fmt;
 use std::fs::File;
@@ -180,8 +181,8 @@ impl SandboxNetns {
         self.file.as_raw_fd()
     }
 
-    /// Runs `work` in the sandbox's network namespace, then returns to the host's. No other function changes the
-    /// network namespace.
+    /// Runs `work` in the sandbox's network namespace, then returns to the host's. No other function of this crate
+    /// calls setns(2).
     ///
     /// Aborts the process if it cannot return. Otherwise all later code would change the sandbox instead of the host.
     ///

@@ -62,7 +62,8 @@ fn route_message(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     header[offset::FAMILY] = family(dst.addr());
     header[offset::DST_LEN] = dst.prefix_len();
     header[offset::TABLE] = table.unwrap_or(0);
-    // RTPROT_UNSPEC deletes a route of any protocol, including a route of the kernel or of a routing daemon.
+    // A deletion uses RTPROT_UNSPEC, which matches a route of any protocol, including a route of the kernel or of a
+    // routing daemon.
     header[offset::PROTOCOL] = match kind {
         // Label `unreachable` routes (link 0) as `proto kernel`. Otherwise systemd-networkd deletes them as foreign
         // routes.

@@ -1,4 +1,5 @@
-//! Asks the IPv6 routers of a link for their advertisements.
+//! Asks the IPv6 routers of a link for their advertisements. `cnm repair` does this after it has made an uplink accept
+//! advertisements, so that the host gets its IPv6 routes at once.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV6};
@@ -18,7 +19,7 @@ pub fn solicit_routers(link: u32) -> io::Result<()> {
     /// An ICMPv6 router solicitation (type 133). The kernel fills in the checksum.
     const SOLICITATION: [u8; 8] = [133, 0, 0, 0, 0, 0, 0, 0];
     let socket = socket(AddressFamily::Inet6, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::IcmpV6)?;
-    // Routers ignore a solicitation with another hop limit.
+    // Routers ignore a solicitation whose hop limit is not 255.
     setsockopt(&socket, sockopt::Ipv6MulticastHops, &255)?;
 
     let routers = SockaddrIn6::from(SocketAddrV6::new(ALL_ROUTERS, 0, 0, link));

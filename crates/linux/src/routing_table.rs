@@ -1,4 +1,7 @@
 //! Looks up where the kernel routes a packet, and describes the deciding route or rule in iproute2's syntax.
+//!
+//! `cnm status` and the packet trace use the descriptions to name the cause when packets are diverted or dropped, for
+//! example by a VPN's route. A *rule* is a policy routing rule (`ip rule`).
 
 use std::net::IpAddr;
 
@@ -171,7 +174,8 @@ impl RoutingTable {
         Ok(None)
     }
 
-    /// Returns the rules whose addresses, mark and interface match a packet, in their order.
+    /// Returns the policy routing rules whose addresses, fwmark and input interface match a packet, in their order.
+    /// Inverted rules (`not`) of the packet's address family are always included.
     fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;

@@ -74,8 +74,8 @@ impl Sockets {
         }
     }
 
-    /// Runs `work` in a network namespace. Entering the sandbox costs two system calls, so the first visit also opens
-    /// the sandbox's socket.
+    /// Runs `work` in a network namespace. The first visit to the sandbox also opens the sandbox's netlink socket,
+    /// which saves the two setns(2) calls of a separate visit.
     pub(crate) fn run_in<T>(&mut self, netns: Netns, work: impl FnOnce() -> T) -> Result<T, KernelError> {
         let sandbox = match netns {
             Netns::Host => return Ok(work()),

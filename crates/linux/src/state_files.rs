@@ -1,5 +1,5 @@
-//! State files ([`model::StateFiles`]) on this host. A new file gets its name after it was written, so it is never seen
-//! incomplete.
+//! Reads and writes the files ([`model::StateFiles`]) in which the plugin `tuning` saves a link's previous settings. A
+//! new file gets its name after it was written, so it is never seen incomplete.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

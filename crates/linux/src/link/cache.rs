@@ -1,4 +1,4 @@
-//! The links of the host and of the other network namespaces, kept up to date by the kernel's notifications.
+//! A cache of the links of the host and of the other network namespaces, kept up to date by the kernel's notifications.
 //!
 //! Only processes that handle many networks enable this cache: listing the links of 1,000 containers takes 60 ms each
 //! time. The kernel sends a notification before it acknowledges a change, so the lists are as current as a dump.
@@ -155,8 +155,8 @@ impl LinkCache {
 
         let payload = &bytes[NLMSG_HEADER..];
         if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
-            // Invalidate the host link even if the notification has a netns ID: the host's own namespace may have an
-            // ID.
+            // Invalidate the host's link with this index even if the notification has a netns ID. The ID usually means
+            // another namespace, but the host's namespace may have an ID, too.
             self.changed.insert(read_u32(&payload[4..]));
         } else {
             // A netns ID was assigned or freed; it is the first attribute (`NETNSA_NSID`). Drop its cached links,

@@ -1,4 +1,7 @@
-//! Creates links.
+//! Creates links on the host or in the container's network namespace (the *sandbox*).
+//!
+//! Most links take one `RTM_NEWLINK` request. A tap is created by ioctl. A link in the sandbox whose parent is on the
+//! host, such as a macvlan, is requested on the host, and may need a temporary name.
 
 use model::{CreatedLink, KernelError, Link, LinkKind, LinkName, LinkSpec, Netns, Tap};
 use netlink::{Batch, Message, Refusal};

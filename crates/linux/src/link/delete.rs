@@ -1,4 +1,7 @@
 //! Deletes a link without waiting until the kernel has freed it.
+//!
+//! The kernel first removes the link from its list of links (*unlists* it). It then blocks the sender of the request
+//! for about 20 ms, until the link's memory can be freed. DEL needs only the first step.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -10,11 +13,11 @@ use system::grace_period::send_in_child;
 
 use super::message;
 
-/// Deletes the link `index`, and returns as soon as the kernel has unlisted it. The names and addresses of the link and
-/// of its veth peer are free by then.
+/// Deletes the link `index`, and returns as soon as the kernel has removed it from the list of links. The names and
+/// addresses of the link and of its veth peer are free by then.
 ///
 /// A child process sends the request, because the sender is blocked until the RCU grace periods have passed. This
-/// process waits only for the echo, which the kernel (since Linux 6.2) sends when it unlists the link.
+/// process waits only for the echo (`NLM_F_ECHO`), which the kernel (since Linux 6.2) sends when it unlists the link.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(reply) = delete_in_child(socket, index)? {
         return Ok(reply);
@@ -43,7 +46,7 @@ fn delete_in_child(socket: &mut Netlink, index: u32) -> io::Result<Option<Result
         while reply.is_none() {
             let has_received = socket.receive_now(|message| {
                 if message.sequence == sequence {
-                    // A reply that is no acknowledgement is the echo, which means success.
+                    // Any reply other than an ACK or an error is the deleted link's echo, which means success.
                     reply = Some(acknowledgement(&message).unwrap_or(Ok(())));
                 }
                 reply.is_none()

@@ -1,6 +1,8 @@
-//! Makes a packet arrive at any link, as if another machine had sent it.
+//! Makes a packet arrive at any link, as if another machine had sent it. The crate `packet-trace` sends its probe
+//! packets this way.
 //!
-//! The packet is written to a temporary link, whose `tc` filter redirects it. The receiving link is not changed.
+//! The packet is written to a temporary link, whose `tc` filter redirects it to the receiving link. The receiving link
+//! is not changed.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -40,8 +42,8 @@ pub struct Injector {
 }
 
 impl Injector {
-    /// Creates the link in the calling thread's network namespace. It is a tap, or a veth where `/dev/net/tun` is not
-    /// available, as in a pod.
+    /// Creates the temporary link for injecting packets, in the calling thread's network namespace. It is a tap, or a
+    /// veth where `/dev/net/tun` is not available, as in a pod.
     pub fn open() -> Result<Self, KernelError> {
         let mut sockets = Sockets::open(None)?;
         let name = format!("{NAME_PREFIX}{:06x}", RandomState::new().hash_one(()) & 0xff_ffff);

@@ -52,7 +52,8 @@ fn is_port_of(link: &Link, master: u32) -> bool {
 
 /// Whether the host has a link of a group, among the ports of the bridge `master`, or among all links if `master` is 0.
 ///
-/// Stops reading the dump at the first match. It uses a separate socket, so that closing it discards the rest.
+/// Stops reading the dump at the first match. It uses a separate socket, because closing that socket discards the
+/// unread rest of the dump.
 pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Result<bool, KernelError> {
     if let Some(cache) = &mut *cache::current() {
         return Ok(cache.host_links(sockets)?.any(|link| link.group == group && is_port_of(link, master)));

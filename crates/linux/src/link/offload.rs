@@ -1,8 +1,9 @@
-//! Copies the GSO and GRO sizes (segmentation and receive offload) of the host's uplink to a new veth pair and its
-//! bridge.
+//! Copies the GSO and GRO sizes (segmentation and receive offload) of the host's uplink (the link with the default
+//! route) to a new veth pair and its bridge.
 //!
 //! If a packet is larger than the GSO size of a link on its way, the kernel cuts it to the MTU, which costs three
-//! quarters of the throughput. That happens in one direction or the other unless all links have the same sizes.
+//! quarters of the throughput. Containers both send and receive, so this happens in one of the two directions unless
+//! all links have the same sizes.
 
 use model::{CreatedLink, KernelError, LinkName, Netns, is_shared_group};
 use netlink::{Batch, Message, flags, read_u32};
@@ -18,7 +19,7 @@ const ATTRIBUTES: [u16; 4] = [41, 58, 63, 64];
 /// The GSO and GRO size of a new link, in bytes. Larger sizes are known as BIG TCP.
 const DEFAULT: u32 = 65536;
 
-/// The values of [`ATTRIBUTES`].
+/// A link's GSO and GRO sizes in bytes, in the order of [`ATTRIBUTES`].
 type Sizes = [u32; 4];
 
 /// Gives a veth pair between the host and the sandbox the uplink's GSO and GRO sizes. `bridge` is the index of its

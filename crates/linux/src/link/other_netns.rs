@@ -1,5 +1,7 @@
-//! Links in network namespaces that are neither the host's nor this call's sandbox. The kernel lists and deletes them
-//! by the id that the namespace has on the host (`IFLA_TARGET_NETNSID`).
+//! Lists and deletes links in other containers' network namespaces, without entering them.
+//!
+//! DEL and GC need this for links such as macvlans, which have no end on the host. A request names the namespace by its
+//! *netns ID* (`IFLA_TARGET_NETNSID`), the number that `ip netns list-id` shows on the host.
 
 use std::borrow::Cow;
 use std::os::fd::AsRawFd;

@@ -55,7 +55,8 @@ impl OpenTap {
         Ok(Self(Some(file)))
     }
 
-    /// Returns the file to which frames are written. `None` for a tap with an SELinux context.
+    /// Returns the file to which frames are written. `None` for a tap with an SELinux context, because a child process
+    /// (`ip tuntap`) has created that tap.
     pub(super) fn into_file(self) -> Option<File> {
         self.0
     }

@@ -1,4 +1,5 @@
-//! Waits until a link is up.
+//! Waits until a link is operationally up. ADD waits for a new bridge port, because the container's first packets would
+//! be lost before the port forwards frames.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -13,7 +13,8 @@ use super::message::{
 };
 
 const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
-/// The link layer of a rate. If it were not set, the kernel would need a table of transmission times.
+/// The value for `linklayer` in `struct tc_ratespec`. If that field were not set, the kernel would need a table of
+/// transmission times.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
@@ -93,8 +94,8 @@ fn create_htb(batch: &mut Batch, link: u32, default: u16) {
 fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
     batch.message(RTM_NEWTCLASS, CREATE, &header(link, ROOT_HANDLE | u32::from(class.minor), ROOT_HANDLE, 0));
     batch.text(TCA_KIND, "htb");
-    // The reference plugin's ceiling is twice the rate. It has no effect, because the class has no parent to borrow
-    // from.
+    // Set the ceiling (`ceil`) to twice the rate, like the reference plugin. The ceiling has no effect, because the
+    // class has no parent to borrow from.
     let ceiling = if class.rate == UNLIMITED_RATE { class.rate } else { class.rate.saturating_mul(2) };
     let quantum = u32::try_from(class.rate / 10).unwrap_or(u32::MAX).clamp(*QUANTUM.start(), *QUANTUM.end());
     batch.nest(TCA_OPTIONS, |options| {

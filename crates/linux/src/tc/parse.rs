@@ -1,4 +1,5 @@
-//! Parses queueing disciplines, classes and filters.
+//! Parses the kernel's netlink messages about queueing disciplines, classes and filters, so that the plugin `bandwidth`
+//! can compare them with the configured rate limits.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use model::{HtbClass, PacketAddress, SubnetFilter, TokenBucket};
@@ -16,7 +17,7 @@ use super::message::{
 pub(super) struct Qdisc {
     pub(super) kind: String,
     pub(super) handle: u32,
-    /// The limit of a `tbf`.
+    /// The rate, queue size and burst of a `tbf`; `None` for other kinds.
     pub(super) bucket: Option<TokenBucket>,
     /// Minor number of the default class of an `htb`.
     pub(super) default: Option<u16>,
@@ -94,8 +95,8 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
 /// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
-    // Skip entries that are not filters: priorities, which have no handle, and u32 hash tables, whose handle ends in 12
-    // zero bits.
+    // A filter dump also has an entry for each priority, with the handle 0, and for each u32 hash table, whose handle
+    // ends in 12 zero bits. Skip both.
     if field(message.payload, 8).trailing_zeros() >= 12 {
         return None;
     }
