@@ -45,12 +45,13 @@ impl Netlink {
         // No bind(2): the kernel binds the socket when it sends the first message.
         let socket = Socket::new(protocol)?;
 
-        // Ignore errors: kernels before 4.12 have no error texts, and kernels before 4.20 do not filter dumps.
+        // Ask for error texts, short acknowledgements and filtered dumps. Ignore errors, because all are optional:
+        // kernels before 4.12 have no error texts, and kernels before 4.20 do not filter dumps.
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_netlink_get_strict_chk(true);
         // Enlarge the receive buffer, because `net.core.rmem_default` may be small. Only root on the host may exceed
-        // `net.core.rmem_max`.
+        // `net.core.rmem_max` (`SO_RCVBUFFORCE`), so fall back to `SO_RCVBUF`.
         let _ =
             setsockopt(&socket, RcvBufForce, &SOCKET_BUFFER).or_else(|_| setsockopt(&socket, RcvBuf, &SOCKET_BUFFER));
         Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(RECEIVE_BUFFER) })
