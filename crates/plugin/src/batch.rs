@@ -12,7 +12,8 @@ use cni::{Plugin, respond};
 /// The command-line argument that selects batch mode.
 pub const BATCH_ARGUMENT: &str = "--batch";
 
-/// Answers requests until stdin ends. `inherited` looks up the variables that a request does not have.
+/// Answers requests until stdin ends. `inherited` looks up a variable in this process's environment if a request does
+/// not set it.
 pub(crate) fn serve_batch(plugin: &dyn Plugin, inherited: fn(&str) -> Option<String>) -> io::Result<()> {
     linux::cache_lists();
     let mut lines = io::stdin().lock().split(b'\n');

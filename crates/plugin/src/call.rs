@@ -1,4 +1,5 @@
-//! Opens the sandbox and the kernel for one call of a plugin, and reads its configuration.
+//! The first steps of every plugin call: opens the container's network namespace (the *sandbox*) and the netlink
+//! connection to the kernel, and parses the configuration.
 
 use std::cell::RefCell;
 use std::io;
@@ -68,7 +69,8 @@ pub(crate) fn owner(request: &Request) -> Owner {
 /// namespace. `kind` is the plugin's type.
 ///
 /// # Errors
-/// Code 8 if there is no such network namespace, or if `isolation` does not allow it.
+/// Code 8 if there is no such network namespace, or if it is the host's and the plugin needs a separate one
+/// (`isolation`), or vice versa.
 pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) -> Result<Option<Sandbox>, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     match (isolation, open_netns(request, path)) {

@@ -1,4 +1,5 @@
-//! Wraps a [`Chained`] implementation as a CNI plugin.
+//! Turns a [`Chained`] implementation, such as `portmap`, into a complete CNI plugin. The implementation only describes
+//! kernel objects; the crate `lifecycle` creates, checks and deletes them.
 
 use std::marker::PhantomData;
 
@@ -9,7 +10,8 @@ use model::{Chained, Isolation};
 
 use crate::{call, repaired};
 
-/// The CNI plugin for a [`Chained`]. For each verb it opens the sandbox, reads `prevResult` and calls `lifecycle`.
+/// The CNI plugin for a [`Chained`]. For each CNI command it opens the sandbox, reads `prevResult` and calls
+/// `lifecycle`.
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
 
 impl<C: Chained> ChainedPlugin<C> {

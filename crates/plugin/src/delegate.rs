@@ -1,8 +1,10 @@
 //! Finds other plugins in `CNI_PATH` and calls them, usually for IPAM.
 //!
 //! The called plugin, the *delegate*, gets this plugin's environment and configuration. Only `vxlan-overlay` changes
-//! the configuration's `ipam` object first. If the delegate is a link to the executable of this plugin, or a copy of
-//! it, it is called without a child process.
+//! the configuration's `ipam` object first.
+//!
+//! One executable can contain several of cnm's plugins. If the delegate's file is a link to the running executable, or
+//! a copy of it, the delegate is called as a function, without a child process.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -96,8 +98,10 @@ pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
     (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
 }
 
-/// Environment variable that is set for delegates. A network plugin refuses to run as a delegate: if a configuration
-/// names it as its own IPAM plugin, it would execute itself without end.
+/// Environment variable that is set for a plugin which is executed for IPAM.
+///
+/// A network plugin then refuses to run: if a configuration names it as its own IPAM plugin, it would execute itself
+/// without end.
 const DELEGATED: &str = "CNM_DELEGATED";
 
 /// Checks that this network plugin was not called as an IPAM plugin. `kind` is its type.
@@ -116,7 +120,8 @@ pub(crate) struct Delegate<'a> {
     program: PathBuf,
     /// The IPAM plugin's implementation, if it is built into this executable and needs no child process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
-    /// Whether cnm has a plugin of this name.
+    /// Whether this executable contains an IPAM plugin with the configured name. The file in `CNI_PATH` may still be
+    /// the reference plugin of that name.
     has_cnm_name: bool,
     request: Cow<'a, Request>,
 }

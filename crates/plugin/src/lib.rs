@@ -1,5 +1,7 @@
-//! The process of a CNI plugin: it reads the request, opens the sandbox, calls the function of `lifecycle` for the
-//! verb, and prints the result. [`delegate`] calls other plugins, usually for IPAM.
+//! The code that cnm's CNI plugins share: it reads the request, opens the container's network namespace, lets the crate
+//! `lifecycle` execute the CNI command, and prints the result.
+//!
+//! [`delegate`] calls other plugins, usually for IPAM.
 
 #![forbid(unsafe_code)]
 

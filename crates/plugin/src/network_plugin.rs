@@ -1,4 +1,5 @@
-//! Wraps a [`Driver`] as a CNI plugin.
+//! Turns a [`Driver`], such as `bridge`, into a complete CNI plugin. The driver only describes kernel objects; the
+//! crate `lifecycle` creates, checks and deletes them.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -13,7 +14,8 @@ use crate::delegate::Delegate;
 use crate::pod_admission::{self, NewPod};
 use crate::{call, repaired};
 
-/// The CNI plugin for a [`Driver`]. For each verb it opens the sandbox, finds the IPAM plugin and calls `lifecycle`.
+/// The CNI plugin for a [`Driver`]. For each CNI command it opens the sandbox, finds the IPAM plugin and calls
+/// `lifecycle`.
 pub struct NetworkPlugin<D> {
     /// IPAM plugins in the same executable. They are called without a child process.
     built_in_ipam: &'static [&'static (dyn Plugin + Sync)],
@@ -50,7 +52,7 @@ fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux
 }
 
 /// Parses a configuration as the plugin does, without executing the command. For an ADD request to an overlay, parsing
-/// already asks `overlay-agent` for a host subnet.
+/// already asks `overlay-agent` for this host's address range.
 pub fn read_driver<D: Driver>(request: &Request) -> Result<D, Error> {
     open(request, None).map(|(_, driver)| driver)
 }
@@ -85,7 +87,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         if let Some(pod) = pod
             && let Err(error) = pod.admit()
         {
-            // Ignore errors: the runtime calls DEL after a failed ADD, and gets them then.
+            // The pod's NetworkPolicies could not be applied, so disconnect the pod again. Ignore errors: the runtime
+            // calls DEL after a failed ADD, and that DEL reports them.
             let _ = verbs.del(&mut linux, &owner, Some(&result));
             return Err(error);
         }
@@ -103,8 +106,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         // The lock keeps a concurrent repair from restoring what this DEL deletes. Continue even if the lock cannot be
         // taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
-        // Remove the objects that a chained plugin's REPAIR has restored, because that plugin's DEL may have missed
-        // them.
+        // Remove the objects that a chained plugin's REPAIR has restored, because that plugin's DEL may have run before
+        // the repair.
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();

@@ -1,5 +1,10 @@
-//! Tells `cnm-kubernetes` of each pod. If the pod's namespace has a NetworkPolicy, ADD waits until the daemon has
-//! written the pod's rules. Other pods do not need the daemon.
+//! Keeps a Kubernetes pod from starting before its NetworkPolicies are enforced.
+//!
+//! The node's daemon, `cnm-kubernetes`, writes the firewall rules. ADD reports each pod to the daemon through a socket,
+//! and through a *record*: a file in `/run/cnm` that says to which pod a host-side veth leads.
+//!
+//! The daemon keeps a marker file for each Kubernetes namespace that has a NetworkPolicy. In such a namespace, ADD
+//! waits until the daemon has written the pod's rules. Pods in other namespaces start even if the daemon does not run.
 
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
@@ -13,9 +18,10 @@ use system::file::{self, Access, Durability};
 use system::socket::{self, Framing};
 use system::wait::wait_until;
 
-/// How long ADD waits for the daemon. kubelet repeats an ADD that has failed.
+/// How long ADD waits for `cnm-kubernetes` to apply a pod's NetworkPolicies. kubelet repeats an ADD that has failed.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two requests. No event reports that the daemon has started.
+/// The pause before ADD repeats a request to `cnm-kubernetes`. ADD has to poll, because no event reports that this
+/// daemon has started.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A pod whose ADD is under way.
@@ -25,13 +31,15 @@ pub(crate) struct NewPod {
 }
 
 impl NewPod {
-    /// Call this before the pod's interface is created. Returns `None` for a container that is not a pod of the pod
-    /// network.
+    /// Reports a new pod to `cnm-kubernetes`, and waits for the pod's firewall rules if its namespace has a
+    /// NetworkPolicy. Call this before the pod's interface is created.
+    ///
+    /// Returns `None` if the container is not a pod, or if the network is not the cluster's pod network.
     pub(crate) fn prepare(request: &Request, owner: &Owner) -> Result<Option<Self>, Error> {
         if owner.network != NETWORK {
             return Ok(None);
         }
-        // The driver reports invalid arguments.
+        // Ignore invalid `CNI_ARGS` here: the network driver reports them when it parses the request.
         let arguments = request.cni_args(&["IP", "MAC"]).unwrap_or_default();
         let Some(namespace) = arguments.get("K8S_POD_NAMESPACE").filter(|name| !name.is_empty()) else {
             return Ok(None);
@@ -40,8 +48,9 @@ impl NewPod {
         let uid = arguments.get("K8S_POD_UID").unwrap_or_default();
         let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
 
-        // Write the record before looking for the namespace's file. For a namespace's first policy, the daemon does the
-        // reverse. So at least one of the two sees the other.
+        // A namespace may get its first policy during this ADD. The daemon then writes the namespace's marker file, and
+        // afterwards reads the pods' files. So write the pod's file before looking for the marker: either ADD sees the
+        // marker and waits, or the daemon sees the pod.
         let path = record_path(&pod.link);
         let record = format!("{namespace}/{name}/{uid}");
         file::replace(&path, &path.with_extension("new"), record.as_bytes(), Access::Public, Durability::Volatile)
@@ -50,7 +59,8 @@ impl NewPod {
         Ok(Some(pod))
     }
 
-    /// Call this when the pod has its addresses.
+    /// Reports to `cnm-kubernetes` that the pod has got its addresses. If the pod's namespace has a NetworkPolicy,
+    /// waits until the daemon has added the addresses to its nftables sets.
     pub(crate) fn admit(&self) -> Result<(), Error> {
         if self.has_policy() {
             return self.wait_for_daemon(ADMIT);
@@ -82,7 +92,8 @@ impl NewPod {
     }
 }
 
-/// Deletes a pod's record, and with it the pod's rules. Call this after the pod's interface is deleted.
+/// Deletes a pod's file in `/run/cnm`, and notifies `cnm-kubernetes`, which then deletes the pod's firewall rules. Call
+/// this after the pod's interface is deleted.
 pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
     if owner.network == NETWORK {
         let link = owner.host_link();
@@ -104,7 +115,8 @@ fn ask(request: &str) -> io::Result<String> {
 }
 
 fn notify(link: &str) {
-    // Ignore errors: the daemon also reads the records when it starts, and every few seconds.
+    // Ignore errors: `cnm-kubernetes` also finds the change by reading the pods' files in `/run/cnm` when it starts,
+    // and every few seconds.
     let _ =
         UnixStream::connect(SOCKET).and_then(|mut stream| stream.write_all(format!("{REFRESH} {link}\n").as_bytes()));
 }

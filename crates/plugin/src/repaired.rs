@@ -1,11 +1,14 @@
-//! Makes sure that objects which a chained plugin's REPAIR has restored are deleted with their endpoint.
+//! Makes sure that the objects which `cnm repair` has restored for a chained plugin, such as `portmap`'s rules, are
+//! deleted with the container's interface (the *endpoint*).
 //!
-//! The chained plugin's DEL can miss them: it may have run just before the repair, or the runtime may call the
-//! reference plugin of that name. But the *driver* (the main plugin, such as `bridge`) of a repaired endpoint is always
-//! cnm's, and its DEL runs last. So REPAIR first writes the plugin's [`Cleanup`]s into a file of the endpoint, and the
-//! driver's DEL and GC execute them.
+//! `cnm repair` restores objects by calling the plugin with REPAIR, cnm's extension of CNI. The chained plugin's DEL
+//! can miss these objects: it may have run just before the repair, or the runtime may call the reference plugin of that
+//! name. But the *driver* (the main plugin, such as `bridge`) of a repaired endpoint is always cnm's, and its DEL runs
+//! last. So REPAIR first writes the plugin's [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC
+//! execute them.
 //!
-//! The first line of a file is the container id and the interface name. Each other line is a cleanup.
+//! The first line of a file is the container id and the interface name. Each other line is a *cleanup*: a kind of
+//! object to delete, such as `portmap` or `vrf blue`.
 
 use std::fs;
 use std::io;
@@ -29,7 +32,7 @@ const TEMPORARY: &str = "new";
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
     // The DEL that reads the file runs on the host. cnm's Kubernetes pod has a private /run, into which only the host's
     // lock files are mounted, so DEL would not see a file there. /run counts as the host's if it is on the same file
-    // system as the host lock.
+    // system as the lock file `/run/cnm.lock`.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
