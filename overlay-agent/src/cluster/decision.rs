@@ -134,14 +134,12 @@ fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition
     let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
-    let (wrong_copy, wrong_host) =
-        if here.difference(current).is_some() { (here, "this host") } else { (there, other.host) };
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host with the old value"
-    } else if wrong_copy.version.is_some() && wrong_copy.version < current.version {
-        &format!("{wrong_host}, which has the older definition")
+    } else if here.difference(current).is_some() {
+        "this host"
     } else {
-        wrong_host
+        other.host
     };
     Some(difference_problem(here, &difference, other.host, wrong_host))
 }
@@ -154,11 +152,7 @@ pub(super) fn difference_problem(
     wrong_host: &str,
 ) -> Problem {
     let Difference { setting, here, there } = difference;
-    let what = match (setting.as_str(), here.as_str()) {
-        ("option `internal`", "true") => format!("it is internal on this host, but not on {other_host}"),
-        ("option `internal`", _) => format!("it is internal on {other_host}, but not on this host"),
-        _ => format!("the {setting} is {here} on this host and {there} on {other_host}"),
-    };
+    let what = format!("the {setting} is {here} on this host and {there} on {other_host}");
     let advice = format!(
         "on {wrong_host}, stop the network's containers, remove the network, and create it again with the cluster's \
          settings (--subnet, --internal, -o); or install the same network configuration on all hosts"

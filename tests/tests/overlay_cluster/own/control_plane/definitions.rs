@@ -38,8 +38,8 @@ fn a_conflict_about_internal_is_reported_and_a_new_host_gets_the_internal_defini
     assert!(refused.contains("`internal` is false, not true") && refused.contains("cnm network rm shop"), "{refused}");
     second.cnm("network rm shop");
     second.cnm("network create -d overlay --internal shop");
-    first.wait_for_problem("status", &["it is internal on h2, but not on this host", "--internal"]);
-    second.wait_for_problem("status", &["it is internal on this host, but not on h1"]);
+    first.wait_for_problem("status", &["`internal` is false on this host and true on h2", "on this host, stop"]);
+    second.wait_for_problem("status", &["`internal` is true on this host and false on h1"]);
 
     let mut third = Member::in_lan(&lan, 3);
     third.join(&second);
@@ -95,8 +95,8 @@ fn a_recreated_network_wins_and_hosts_with_the_old_definition_are_named() {
     first.cnm("network rm shop");
     first.wait_for_network("shop");
     first.cnm("network create -d overlay --disable-dns --subnet 10.95.0.0/16 shop");
-    first.wait_for_problem("status", &["10.94.0.0/16 on h2", "on h2, which has the older definition"]);
-    second.wait_for_problem("status", &["on this host, which has the older definition"]);
+    first.wait_for_problem("status", &["10.94.0.0/16 on h2", "on h2, stop"]);
+    second.wait_for_problem("status", &["on this host, stop"]);
 
     let mut third = Member::in_lan(&lan, 3);
     third.join(&first);
