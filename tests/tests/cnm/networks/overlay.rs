@@ -24,11 +24,11 @@ fn overlay_prints_what_the_agent_answers() {
     let line = format!("{answer}\n");
     let agent = thread::spawn(move || {
         // On a busy host, an answer can take more than a second.
-        for delay in [0, 1500] {
+        for (request, delay) in [("status", 0), ("networks", 0), ("status", 1500), ("networks", 0)] {
             let (mut socket, _) = listener.accept().unwrap();
             let mut question = String::new();
             BufReader::new(&socket).read_line(&mut question).unwrap();
-            assert_eq!(question, "{\"status\":{}}\n");
+            assert_eq!(question, format!("{}\n", json!({request: {}})));
             thread::sleep(Duration::from_millis(delay));
             socket.write_all(line.as_bytes()).unwrap();
         }
