@@ -195,7 +195,8 @@ fn visit_all<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
 /// plugin, and `cnm` survives to roll back the unfinished change.
 fn prepare_change() -> Result<(), Error> {
     require_root()?;
-    system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
+    system::process::block_termination_signals()
+        .map_err(|error| Error::internal(format!("cannot block termination signals: {error}")))
 }
 
 fn print_output(output: &Output, format: OutputFormat) -> Result<(), Error> {

@@ -28,8 +28,9 @@ pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> R
         return Ok(());
     }
 
-    let program =
-        env::current_exe().map_err(|error| Error::internal(format!("cannot find the running cnm binary: {error}")))?;
+    let program = env::current_exe().map_err(|error| {
+        Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
+    })?;
     let arguments = ["unshare", "--rootless-netns"].map(Into::into).into_iter().chain([program.into()]);
     let error = replace_process("podman", arguments.chain(env::args_os().skip(1)));
     Err(Error::new(Code::Io, format!("cannot execute podman: {error}"))

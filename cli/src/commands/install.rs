@@ -242,7 +242,7 @@ fn start_units(installation: &mut Installation) -> String {
             match systemctl(&["enable", "--now", unit]) {
                 Ok(_) => text += &format!("enabled {unit}\n"),
                 Err(error) => {
-                    eprintln!("warning: {unit} is not enabled: {error}");
+                    eprintln!("warning: {unit} is not enabled: {error}; correct that, and run `cnm install` again");
                     installation.pending_units().insert(unit.clone());
                 }
             }
@@ -260,8 +260,9 @@ fn start_units(installation: &mut Installation) -> String {
 
 /// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
-    let mut plugins =
-        own_plugins().map_err(|error| Error::internal(format!("cannot find the running cnm binary: {error}")))?;
+    let mut plugins = own_plugins().map_err(|error| {
+        Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
+    })?;
     if !plugins.exists() && plugins.with_file_name("host-local").exists() {
         // The output of `make` has no file `cnm-plugins`. The multicall binary exists there only under the plugins'
         // names, so use one of these names.

@@ -77,7 +77,10 @@ pub(super) fn repair_containers(
     };
     match host_changes {
         Ok(changes) => host_text.extend(changes.iter().map(|change| escape_control_characters(change) + "\n")),
-        Err(error) => eprintln!("warning: {error}"),
+        Err(error) => eprintln!(
+            "warning: stale firewall rules or a wrong accept_ra may remain on this host: {error}; correct that, and \
+             run `cnm repair`"
+        ),
     }
     let outcomes = repair::repair(runtime, network, mode)?;
 

@@ -50,7 +50,9 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     let cleared = if root.is_none() { clear_host(&runtime, &mut installation)? } else { Cleared::default() };
     let restored = installation.remove()?;
     if root.is_none() && has_systemd() {
-        systemctl(&["daemon-reload"]).map(drop).unwrap_or_else(|error| eprintln!("warning: {error}"));
+        systemctl(&["daemon-reload"])
+            .map(drop)
+            .unwrap_or_else(|error| eprintln!("warning: {error}; run `systemctl daemon-reload` to unload cnm's units"));
     }
 
     let mut text: String = cleared.networks.iter().map(|name| format!("removed the network {name}\n")).collect();
@@ -96,7 +98,8 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> R
     if installation.exists() {
         text += "next: `cnm uninstall` removes the rest, when no container that cnm has connected is left\n";
     } else if !containers.to_restart.is_empty() {
-        text += "next: their runtimes may need cnm to stop them. Install the package again, stop them, and remove it\n";
+        text += "next: the runtimes may need cnm to stop the containers above. Install the package again, stop the \
+                 containers, and remove the package\n";
     }
     let mut json = json!(containers);
     json["restored"] = json!(restored);
@@ -163,7 +166,10 @@ fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Clea
             let _ = systemctl(&["disable", "--now", unit]);
         }
     }
-    let failed = |error| Error::new(Code::Io, format!("cannot end `cnm repair --watch`: {error}"));
+    let failed = |error| {
+        Error::new(Code::Io, format!("cannot end `cnm repair --watch`: {error}"))
+            .with_details("stop that process yourself, and run `cnm uninstall` again")
+    };
     for watcher in running::find_by_arguments(&["repair", "--watch"]).map_err(failed)? {
         if watcher.status("Name").as_deref() == Some("cnm") {
             watcher.end(Signal::SIGTERM).map_err(failed)?;

@@ -59,7 +59,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     match mark_endpoints(runtime) {
         Ok(0) => {}
         Ok(count) => text.push_str(&format!("connections of the replaced plugins that cnm has taken over: {count}\n")),
-        Err(error) => eprintln!("warning: {error}"),
+        Err(error) => eprintln!(
+            "warning: cannot take over the containers of the replaced plugins: {error}; correct that, and run \
+             `cnm upgrade`"
+        ),
     }
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     // Find the networks whose outgoing packets the host drops, and other firewalls' chains that drop by default.
@@ -78,7 +81,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
             }
             json["repaired"] = repaired.json;
         }
-        Err(error) => eprintln!("warning: {error}"),
+        Err(error) => eprintln!("warning: {error}\n  cnm is installed; `cnm repair` retries the failed repair"),
     }
 
     // Report a change of the host's `acceptPublishedPorts` even if no container is running, because the change also
@@ -99,10 +102,15 @@ fn replace_daemons() -> Result<Vec<String>, Error> {
     if has_systemd() {
         // Restart the services, because a changed unit file takes effect only at the next start.
         let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
-        results.into_iter().filter_map(Result::err).for_each(|error| eprintln!("warning: {error}"));
+        results.into_iter().filter_map(Result::err).for_each(|error| {
+            eprintln!("warning: cannot restart cnm's services: {error}; correct that, and run `cnm upgrade`")
+        });
     }
 
-    let processes = running::list().map_err(|error| Error::internal(format!("cannot list processes: {error}")))?;
+    let processes = running::list().map_err(|error| {
+        Error::internal(format!("cannot list the processes in /proc: {error}"))
+            .with_details("daemons may still run the previous version; correct that, and run `cnm upgrade`")
+    })?;
     let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
     // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.
     wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));

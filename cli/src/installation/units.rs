@@ -29,7 +29,7 @@ pub(crate) fn start_enabled() -> String {
         if systemctl(&["is-enabled", unit]).is_ok() && systemctl(&["is-active", unit]).is_err() {
             match systemctl(&["start", unit]) {
                 Ok(_) => text += &format!("started {unit}\n"),
-                Err(error) => eprintln!("warning: {unit} does not start: {error}"),
+                Err(error) => eprintln!("warning: {unit} does not start: {error}; see `journalctl -u {unit}`"),
             }
         }
     }
