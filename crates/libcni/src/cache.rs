@@ -316,7 +316,10 @@ impl Cache {
                 Err(error) => content.invalid_files.push((file, error.to_string())),
                 Ok(bytes) => match Attachment::from_bytes(&bytes) {
                     Ok(attachment) => content.attachments.push(attachment),
-                    Err(reason) => content.invalid_files.push((file, reason)),
+                    Err(reason) => {
+                        let advice = "it is not a valid CNI result; delete it once its container has stopped";
+                        content.invalid_files.push((file, format!("{reason}; {advice}")));
+                    }
                 },
             }
         }
@@ -341,8 +344,10 @@ impl Cache {
     }
 
     fn write_to(&self, path: &Path, attachment: &Attachment) -> Result<(), Error> {
-        let bytes =
-            attachment.to_bytes().map_err(|error| Error::internal(format!("cannot encode a result: {error}")))?;
+        let bytes = attachment.to_bytes().map_err(|error| {
+            Error::internal(format!("cannot encode the CNI result as JSON: {error}"))
+                .with_details("this is a bug in cnm; please report it")
+        })?;
         // Go's libcni takes every file in `results` for a saved result, so keep the temporary file in the parent
         // directory.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));

@@ -182,7 +182,11 @@ impl<'a> PluginChain<'a> {
             parse_result(&result, self.version)?;
             Ok(result)
         };
-        parse().map_err(|error: Error| error.context(format!("{} (ADD): unusable result", plugin.name)))
+        parse().map_err(|error: Error| {
+            error
+                .context(format!("{} (ADD): unusable result", plugin.name))
+                .with_details("the plugin must print only a CNI result on stdout; upgrade it, or report the bug")
+        })
     }
 }
 
@@ -245,7 +249,10 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
         return Ok(network);
     }
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
-    current.ok_or_else(|| Error::config(format!("there is no network {name} in {}", runtime.config_dir.display())))
+    current.ok_or_else(|| {
+        Error::config(format!("there is no network {name} in {}", runtime.config_dir.display()))
+            .with_details("the container's saved result has no usable configuration either; restore the network's file")
+    })
 }
 
 /// Parses a result of ADD. `default` is its version if it has no `cniVersion`.

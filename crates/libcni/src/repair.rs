@@ -219,7 +219,11 @@ fn has_foreign_ipam(plugin: &Plugin) -> bool {
 
 /// Returns the reason, for the user, why an attachment that cnm does not recognise as its own was not checked.
 fn reason_for_foreign(attachment: &Attachment) -> &'static str {
-    if attachment.result.is_none() { "its ADD has not ended" } else { "another project's plugin has connected it" }
+    if attachment.result.is_none() {
+        "its CNI ADD is still running, or was interrupted"
+    } else {
+        "another project's plugin has connected it"
+    }
 }
 
 /// Returns why a network cannot be checked, or `None` if it can.
