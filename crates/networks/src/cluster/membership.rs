@@ -205,8 +205,10 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
 /// If the agent's configuration is missing or not valid.
 pub fn token() -> Result<Token, Error> {
     let token = agent::run(&["--token"])?.parse();
-    let mut token: Token =
-        token.map_err(|reason| Error::internal(format!("overlay-agent's token is not valid: {reason}")))?;
+    let mut token: Token = token.map_err(|reason| {
+        Error::internal(format!("overlay-agent's token is not valid: {reason}"))
+            .with_details("install the same version of overlay-agent and cnm")
+    })?;
 
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
     // List only hosts of this host's IP family: a host behind NAT is known by its IPv6 address inside the WireGuard
@@ -227,7 +229,7 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     let removed = match listener {
         Listener::Running(_) => Some(agent::require(&Request::Leave {})?),
         _ if Path::new(CONFIG_FILE).exists() => check_no_containers(runtime).map(|()| None)?,
-        _ => return Err(Error::config("this host is in no cluster")),
+        _ => return Err(Error::config("this host is in no cluster, so there is nothing to leave")),
     };
 
     if has_systemd() {
@@ -235,9 +237,10 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
         let _ = systemctl(&["disable", "--now", agent::PROGRAM]);
     }
     if let Listener::Running(Some(process)) = listener {
-        process
-            .end(Signal::SIGTERM)
-            .map_err(|error| Error::new(Code::Io, format!("cannot stop overlay-agent: {error}")))?;
+        process.end(Signal::SIGTERM).map_err(|error| {
+            Error::new(Code::Io, format!("cannot stop overlay-agent: {error}"))
+                .with_details("stop the process yourself, and run `cnm cluster leave` again to delete its files")
+        })?;
     }
 
     for directory in [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY] {
@@ -307,7 +310,9 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
         if programs::find("dockerd", "docker.io").is_ok()
             && let Err(error) = systemctl(&["enable", "--now", "cnm-overlay.socket"])
         {
-            runtime.warn(format!("Docker cannot use overlays: {error}"));
+            runtime.warn(format!(
+                "Docker cannot use overlays: {error}; correct that, and run: systemctl enable --now cnm-overlay.socket"
+            ));
         }
     } else if !is_agent_running() {
         return Ok(Started::ByUser(agent::find_program()?));

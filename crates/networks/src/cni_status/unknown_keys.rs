@@ -38,7 +38,7 @@ fn warn_of_plugin(runtime: &Runtime, kind: &str, conf: &Node<'_>, keys: &[String
     for key in unknown {
         match most_similar(key, &known) {
             Some(known) => runtime.warn(format!("{kind}: unknown key {key:?}; did you mean {known:?}?")),
-            None => runtime.warn(format!("{kind}: unknown key {key:?}")),
+            None => runtime.warn(format!("{kind}: unknown key {key:?}; the plugin ignores it")),
         }
     }
 }

@@ -153,7 +153,7 @@ fn check_addresses(network: &NetworkConfig, ips: &[IpAddr], attachments: &[Attac
         // IPAM plugins other than host-local may not list their subnets in the configuration.
         if !subnets.is_empty() && !subnets.iter().any(|subnet| subnet.contains(ip)) {
             let msg = format!("{ip} is not in a subnet of network {name} ({})", network.subnets().join(", "));
-            return Err(Error::config(msg));
+            return Err(Error::config(msg).with_details("choose an address in these subnets, or leave it out"));
         }
         let mut holders = attached_to(attachments, name).filter(|other| other.ips().any(|address| address == *ip));
         if let Some(holder) = holders.find(|holder| Locator::default().netns_state(holder) != NetnsState::Deleted) {
@@ -300,7 +300,7 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
 
     match detach(runtime, &Locator::default().resolve(&attachment)) {
         Err(error) if options.force => {
-            runtime.warn(error);
+            runtime.warn(format!("{error}; --force ignores this, so stale state may remain"));
             runtime.cache.remove(&attachment)?;
         }
         detached => detached?,

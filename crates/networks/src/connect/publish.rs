@@ -105,7 +105,8 @@ pub(super) fn add_ports(
             "--publish: the host has no free port from {} to {}",
             candidates.start(),
             candidates.end()
-        ));
+        ))
+        .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
             let is_free = |host_port: &u16| {
                 !taken.contains(&u64::from(*host_port))

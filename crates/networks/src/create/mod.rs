@@ -143,7 +143,10 @@ fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
     if ingress::has_ingress(network)
         && let Err(error) = ingress::join(runtime, network)
     {
-        runtime.warn(format!("this host publishes the ports of {name} only when it has a container: {error}"));
+        runtime.warn(format!(
+            "this host does not publish the ingress ports of {name} until it has a container in the network: {error}; \
+             `cnm repair {name}` tries again"
+        ));
     }
 }
 
@@ -268,7 +271,7 @@ fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) 
         let subnet = subnet.ok_or_else(|| outside(format!("--gateway {gateway}")))?;
         if let Some(other) = subnet.gateway.replace(*gateway) {
             return Err(Error::config(format!(
-                "--gateway {gateway}: {} has the gateway {other} already",
+                "--gateway {gateway}: {} has the gateway {other} already; pass one --gateway for each subnet",
                 subnet.subnet
             )));
         }
@@ -278,7 +281,8 @@ fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) 
         let subnet = subnets.iter_mut().find(|subnet| subnet.subnet.contains(first));
         let subnet = subnet.ok_or_else(|| outside(format!("--ip-range {first}-{last}")))?;
         if subnet.range.replace((*first, *last)).is_some() {
-            return Err(Error::config(format!("--ip-range {first}-{last}: {} has a range already", subnet.subnet)));
+            return Err(Error::config(format!("--ip-range {first}-{last}: {} has a range already", subnet.subnet))
+                .with_details("pass one --ip-range for each subnet"));
         }
     }
     Ok(())

@@ -63,7 +63,11 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 /// engine's command: if `cnm` created the network, the engine could not use that name on this host.
 pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
     let missing = Error::config(format!("network {name} exists only on other hosts"));
-    let Some(network) = definitions::find(name) else { return Err(missing.with_details("try again")) };
+    let Some(network) = definitions::find(name) else {
+        return Err(
+            missing.with_details("overlay-agent has not returned its definition; check `cnm status`, and try again")
+        );
+    };
     let mut flags: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
     if network.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
         flags += " --ipv6";

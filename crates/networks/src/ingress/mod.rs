@@ -143,7 +143,10 @@ fn empty_sandbox(network: &NetworkConfig) -> Attachment {
 }
 
 fn sandbox_error(verb: &str, error: &io::Error) -> Error {
-    Error::new(Code::InvalidNetns, format!("cannot {verb} a sandbox: {error}"))
+    Error::new(
+        Code::InvalidNetns,
+        format!("cannot {verb} the temporary network namespace /run/netns/cnm-ingress-*: {error}"),
+    )
 }
 
 #[cfg(test)]

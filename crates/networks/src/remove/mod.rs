@@ -130,7 +130,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         // An invalid configuration does not prevent the removal, because no container can be connected with it. With
         // `--force`, no error of the plugins prevents the removal.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
-            runtime.warn(error);
+            runtime.warn(format!("{error}; the network is removed anyway, so stale state may remain"));
             Report::new(name)
         }
         pruned => pruned?,
@@ -139,7 +139,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     let data_dir = network.ipam().and_then(|ipam| ipam.data_dir());
     host_local::delete_network(data_dir, name)?;
     if has_pod_routes(network) {
-        pod_routes::remove().map_err(|error| Error::internal(format!("{error:#}")))?;
+        pod_routes::remove()
+            .map_err(|error| Error::internal(format!("cannot delete the routes to other nodes' pods: {error:#}")))?;
     }
     delete_file(network)?;
 

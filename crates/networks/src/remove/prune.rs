@@ -270,8 +270,10 @@ impl<'a> Pruner<'a> {
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
-            report.note =
-                Some(format!("no plugin has cleaned up: {link} belongs to a container that cnm does not know"));
+            report.note = Some(format!(
+                "no plugin has cleaned up: {link} belongs to a container that cnm does not know; stop that container, \
+                 and run `cnm prune` again"
+            ));
             return report.or_errors(&errors);
         }
 

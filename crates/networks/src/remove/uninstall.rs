@@ -81,11 +81,15 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     if !connected.is_empty() {
         let ellipsis = if connected.len() > MAX_NAMED_CONTAINERS { ", …" } else { "" };
         connected.truncate(MAX_NAMED_CONTAINERS);
-        return Err(Error::config(format!("containers are connected: {}{ellipsis}", connected.join(", ")))
-            .with_details(
-                "stop them, or disconnect all containers of a network with `cnm prune --all NETWORK`. If you have run \
-                 `cnm uninstall --restore-plugins`, it is enough to restart the containers, at any time",
-            ));
+        return Err(Error::config(format!(
+            "cannot uninstall while containers are connected: {}{ellipsis}",
+            connected.join(", ")
+        ))
+        .with_details(
+            "stop them, or disconnect all containers of a network with `cnm prune --all NETWORK`; then run \
+             `cnm uninstall` again. Containers that are restarted after `cnm uninstall --restore-plugins` use the \
+             restored plugins, and can keep running",
+        ));
     }
 
     for network in multi_engine::descriptions(runtime)? {
@@ -145,7 +149,10 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     delete_tunnels(&mut Linux::open(None)?)?;
     lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
     if !HostFirewall::new(linux::is_own_address).delete_tables()? {
-        runtime.warn("table inet cnm is kept, because its chain admin has your rules");
+        runtime.warn(
+            "table inet cnm is kept, because its chain admin has your rules; if you do not need them, run: \
+             nft delete table inet cnm",
+        );
     }
 
     let resolver = dns::Directory::unlocked();
@@ -179,7 +186,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     for name in stale_networks {
         // Only warn: a failure of another project's plugin must not prevent the uninstallation.
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
-            runtime.warn(error);
+            runtime.warn(format!("{error}; the uninstallation continues, but stale state of {name} may remain"));
         }
         // Delete the links explicitly, because GC keeps them for a network with `ingress`.
         lifecycle::delete_unused_links(&mut host, &name)?;

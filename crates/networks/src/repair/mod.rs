@@ -53,8 +53,9 @@ pub enum Outcome {
 /// If the attachments cannot be read, or the host cannot join a network with `ingress`.
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
-        daemon_socket::kill_hung_daemons()
-            .for_each(|name| runtime.warn(format!("{name} did not answer, and is replaced")));
+        daemon_socket::kill_hung_daemons().for_each(|name| {
+            runtime.warn(format!("{name} did not answer, so cnm has killed it, and restarts it if needed"))
+        });
     }
     let mut attachments = runtime.attachments()?;
     let host_attachments = attachments.clone();

@@ -128,7 +128,8 @@ impl Containers {
         let endpoint = Locator::default().locate(attachment);
         if endpoint.netns_state != NetnsState::Exists {
             let msg = format!("container {argument} is not running, or its network namespace is not visible here");
-            return Err(Error::new(Code::UnknownContainer, msg));
+            return Err(Error::new(Code::UnknownContainer, msg)
+                .with_details("start the container; if it is running, run `cnm trace` directly on its host"));
         }
         Ok(Some(endpoint.netns))
     }

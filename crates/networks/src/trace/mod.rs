@@ -106,7 +106,7 @@ impl Ends<'_> {
         };
         if interface.is_some() {
             return Err(Error::config(format!(
-                "--interface is for packets from elsewhere, but {from} is on this host"
+                "--interface is for packets from elsewhere, but {from} is on this host; leave the option out"
             )));
         }
         Ok(source)

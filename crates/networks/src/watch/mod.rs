@@ -41,9 +41,14 @@ const LONGEST_ADD: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the kernel's notifications cannot be read.
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
-    let notification_error = |error| Error::internal(format!("cannot read the kernel's notifications: {error}"));
-    let mut monitors = Monitors::open().map_err(notification_error)?;
-    let polled_events = polled::start(runtime.clone()).map_err(notification_error)?;
+    let mut monitors = Monitors::open().map_err(|error| {
+        Error::internal(format!("cannot subscribe to netlink notifications of the host's links and routes: {error}"))
+            .with_details("run `cnm repair --watch` as root on the host, and allow it to open netlink sockets")
+    })?;
+    let polled_events = polled::start(runtime.clone()).map_err(|error| {
+        Error::internal(format!("cannot start the thread that watches cnm's files and daemons: {error}"))
+            .with_details("check the free memory and the task limit (TasksMax of cnm-repair.service)")
+    })?;
     let (binary_sender, new_binaries) = mpsc::channel();
     watch_binary(move |binary| drop(binary_sender.send(binary)));
     lock::set_timeout(LOCK_TIMEOUT);
@@ -52,13 +57,19 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
         // Wake up at least every `UPGRADE_INTERVAL` (a second): polled events and a new binary do not end the wait.
-        let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(notification_error)?;
+        let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
+            Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
+                .with_details("systemd restarts cnm-repair.service; without it, start `cnm repair --watch` again")
+        })?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
 
         if let Ok(binary) = new_binaries.try_recv() {
             // cnm was upgraded. `execute` replaces this process, and returns only if that fails.
             let error = binary.execute(&[]);
-            log::error(format!("cannot execute the new binary: {error}"));
+            log::error(format!(
+                "cannot execute the upgraded cnm binary: {error}; the previous version keeps running until you restart \
+                 it: systemctl restart cnm-repair"
+            ));
         }
 
         let now = Instant::now();
@@ -184,6 +195,9 @@ impl<'a> Watcher<'a> {
 fn accept_router_advertisements() {
     match host::accept_advertisements() {
         Ok(changes) => changes.into_iter().for_each(log::info),
-        Err(error) => log::error(format!("cannot let new uplinks accept router advertisements: {error}")),
+        Err(error) => log::error(format!(
+            "cannot let new uplinks accept router advertisements: {error}; they may lose their IPv6 default route, so \
+             correct that, and run `cnm repair`"
+        )),
     }
 }

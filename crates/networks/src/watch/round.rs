@@ -86,7 +86,10 @@ impl Round<'_> {
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
-            Err(error) => log::error(format!("cannot delete stale firewall rules: {}", one_line(&[error]))),
+            Err(error) => log::error(format!(
+                "cannot delete stale firewall rules: {}; run `cnm repair` to retry",
+                one_line(&[error])
+            )),
         }
     }
 

@@ -21,7 +21,11 @@ fn addresses_can_be_chosen() {
             "10.7.0.9",
             "error: one (eth0) has the address 10.7.0.9 already\n  choose another address, or disconnect that container\n",
         ),
-        ("10.8.0.9", "error: 10.8.0.9 is not in a subnet of network web (10.7.0.0/24, fd00:7::/64)\n"),
+        (
+            "10.8.0.9",
+            "error: 10.8.0.9 is not in a subnet of network web (10.7.0.0/24, fd00:7::/64)\n  \
+             choose an address in these subnets, or leave it out\n",
+        ),
     ] {
         assert_eq!(host.cnm_error(&format!("connect --ip {ip} web two")), error);
     }

@@ -21,7 +21,7 @@ fn host_with_keys(bridge: &Value, ipam: &Value) -> TestHost {
 fn status_and_connect_warn_of_misspelt_keys() {
     let host = host_with_keys(&json!({"isGatway": true, "addIf": "true"}), &json!({"rutes": []}));
     let _web = host.sandbox("web");
-    let warnings = "warning: bridge: unknown key \"addIf\"\n\
+    let warnings = "warning: bridge: unknown key \"addIf\"; the plugin ignores it\n\
                     warning: bridge: unknown key \"isGatway\"; did you mean \"isGateway\"?\n\
                     warning: host-local: unknown key \"rutes\"; did you mean \"routes\"?\n";
     for line in ["status net --json", "connect net web --json"] {
