@@ -50,7 +50,11 @@ impl FirewallSettings {
                 text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && Path::new(FILE).is_symlink() => {
-                Err(KernelError::other(what(), "it is a symbolic link to a missing file"))
+                Err(KernelError::other(
+                    what(),
+                    "it is a symbolic link to a missing file; restore that file, or delete the link to use the \
+                     defaults",
+                ))
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
                 Ok(Self::default())
@@ -77,7 +81,9 @@ impl FirewallSettings {
         let allowed_tables = parse_tables(&root, ALLOWED_TABLES)?;
         let forbidden_tables = parse_tables(&root, FORBIDDEN_TABLES)?;
         if let Some(table) = allowed_tables.iter().find(|table| forbidden_tables.contains(table)) {
-            return Err(Error::config(format!("{table:?} is in both {ALLOWED_TABLES} and {FORBIDDEN_TABLES}")));
+            return Err(Error::config(format!(
+                "{table:?} is in both {ALLOWED_TABLES} and {FORBIDDEN_TABLES}; remove it from one of them"
+            )));
         }
         Ok(Self { accepts_published: root.optional_flag(ACCEPT_PUBLISHED_PORTS)?, allowed_tables, forbidden_tables })
     }
