@@ -13,7 +13,8 @@ pub(crate) fn required_result<D: Driver>(
         Some(previous) => Ok(previous.clone()),
         // A driver without a link works without prevResult, like the reference plugin `loopback`.
         None if driver.endpoint(owner, Mac([0; 6])).link.is_none() => Ok(AddResult::default()),
-        None => Err(Error::config("Required prevResult missing")),
+        None => Err(Error::config("Required prevResult missing")
+            .with_details("the container runtime must pass the result of ADD as prevResult")),
     }
 }
 
@@ -26,13 +27,15 @@ pub(crate) fn recorded_interface<'a, D: Driver>(
     previous: &'a AddResult,
 ) -> Result<Option<&'a Interface>, Error> {
     if D::ISOLATION == Isolation::Private && !kernel.has_sandbox() {
-        return Err(Error::new(Code::InvalidNetns, format!("the sandbox {sandbox} is gone")));
+        return Err(Error::new(Code::InvalidNetns, format!("the sandbox {sandbox} is gone"))
+            .with_details("the container has probably ended; `cnm prune NETWORK` removes its stale state"));
     }
     match sandbox_interface(previous, owner) {
         Some(interface) if interface.sandbox != sandbox => Err(Error::config(format!(
             "Sandbox in prevResult {} doesn't match configured netns: {sandbox}",
             interface.sandbox
-        ))),
+        ))
+        .with_details("the container runtime must pass the same CNI_NETNS as in ADD")),
         interface => Ok(interface),
     }
 }

@@ -92,8 +92,10 @@ impl<'kernel> Session<'kernel> {
             return Ok(link.index);
         }
         let link = self.link(netns, name)?;
-        link.map(|link| link.index)
-            .ok_or_else(|| Error::internal(format!("look up {name} {netns}: there is no such link")))
+        link.map(|link| link.index).ok_or_else(|| {
+            Error::internal(format!("look up {name} {netns}: there is no such link"))
+                .with_details("the interface was probably deleted or renamed during this call; try again")
+        })
     }
 
     /// Clears the link cache and discards queued changes. Call it when links may have changed or been deleted.

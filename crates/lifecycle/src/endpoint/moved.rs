@@ -154,6 +154,8 @@ fn refuse_taken(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     let error = KernelError::new(format!("give {name} back to the host"), EEXIST, "another interface has its name");
-    Err(Error::from(error)
-        .with_details(format!("rename the other interface, and call DEL again: ip link set {name} name NAME")))
+    Err(Error::from(error).with_details(format!(
+        "the container's device needs its original name back. First rename the host interface that has taken \
+         it (`ip link set {name} name NEW_NAME`), then disconnect the container again (CNI DEL)"
+    )))
 }

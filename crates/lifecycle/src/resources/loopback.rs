@@ -16,7 +16,8 @@ pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Er
             return Err(Error::config(format!(
                 "loopback interface found with non-loopback address \"{}\"",
                 address.addr()
-            )));
+            ))
+            .with_details(format!("run in the container's network namespace: ip address del {address} dev lo")));
         }
     }
     Ok(())

@@ -153,9 +153,10 @@ fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflic
         _ => None,
     };
     if let Some(foreign) = foreign {
-        return Err(
-            Error::from(conflict.clone()).with_details(format!("{port} has {foreign}; see: tc qdisc show dev {port}"))
-        );
+        return Err(Error::from(conflict.clone()).with_details(format!(
+            "{port} has {foreign}; see: tc qdisc show dev {port}; stop the program that adds it, or remove \
+             the bandwidth plugin from the network"
+        )));
     }
     let changes = [QdiscChange::DeleteTbf, QdiscChange::DeleteHtb, QdiscChange::DeleteIngress];
     delete_all(kernel, changes.map(|traffic| Change::Qdisc(LinkName::Index(link), traffic)).as_slice())

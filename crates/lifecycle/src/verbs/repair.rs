@@ -126,7 +126,8 @@ impl Attached<'_> {
 
         if link.group == leaving_group(&self.owner.network) {
             let msg = format!("{} of {} is being disconnected", self.owner.ifname, self.owner.container);
-            return Err(Error::new(Code::UnknownContainer, msg));
+            return Err(Error::new(Code::UnknownContainer, msg)
+                .with_details("it needs no repair; if this persists, disconnect the container again (CNI DEL)"));
         }
 
         let is_in_sandbox = match (spec.netns, OwnerTag::read(&link.alias)) {
@@ -136,7 +137,8 @@ impl Attached<'_> {
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_in_sandbox {
-            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the link of this attachment"));
+            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the link of this attachment")
+                .with_details("the interface or the network namespace has been replaced; restart the container"));
         }
         Ok(Some(link))
     }

@@ -39,7 +39,9 @@ pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
     } else {
         let master = session.kernel.link(Netns::Sandbox, &LinkName::Index(link.master))?.unwrap_or_default();
         return Err(Error::internal(format!("interface {} has already a master set: {}", port.link, master.name))
-            .with_details("an interface can belong to one bridge or VRF"));
+            .with_details(
+                "an interface can belong to one bridge or VRF; remove vrf, or the earlier plugin that sets the master",
+            ));
     };
 
     if link.master != vrf {

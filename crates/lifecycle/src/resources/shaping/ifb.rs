@@ -74,7 +74,10 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
             Err(error) => return Err(Error::from(error)),
         }
     }
-    Err(refusal.map_or_else(|| Error::internal("no name for an ifb device"), Error::from))
+    Err(refusal.map_or_else(
+        || Error::internal("no name for an ifb device; this is a bug in cnm, please report it"),
+        Error::from,
+    ))
 }
 
 /// Finds an attachment's ifb device. Prefers cnm's device to a device that the reference plugin has created.
