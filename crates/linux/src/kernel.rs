@@ -206,7 +206,12 @@ impl Kernel for Linux {
     }
 
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError> {
-        let missing = || KernelError::other("use the DNS server", "only CNI plugins can use container DNS");
+        let missing = || {
+            KernelError::other(
+                "use the DNS server",
+                "only CNI plugins can use container DNS; this is a bug in cnm, please report it",
+            )
+        };
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
         // Pass the unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if this call has a sandbox.
         let socket = self.sockets.socket(Netns::Sandbox).ok();

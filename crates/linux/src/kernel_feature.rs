@@ -63,7 +63,11 @@ fn has_kind(sockets: &mut Sockets, what: &str, request: impl FnOnce(&mut Batch))
         Err(refusal) if refusal.errno == Errno::EINVAL as i32 => Ok(true),
         Err(refusal) if refusal.errno == Errno::ENOENT as i32 => Ok(false),
         Err(refusal) => Err(refused(what.to_owned(), refusal)),
-        Ok(()) => Err(KernelError::other(what, "the kernel has unexpectedly accepted an invalid test request")),
+        Ok(()) => Err(KernelError::other(
+            what,
+            "the kernel has unexpectedly accepted an invalid test request; please report this as a bug in cnm, \
+             with the output of `uname -r`",
+        )),
     }
 }
 

@@ -60,7 +60,11 @@ pub fn create(name: &str) -> io::Result<PathBuf> {
         Ok(())
     })
     .join()
-    .unwrap_or_else(|_| Err(io::Error::other("the thread that creates the namespace has panicked")));
+    .unwrap_or_else(|_| {
+        Err(io::Error::other(
+            "the thread that creates the namespace has panicked; this is a bug in cnm, please report it",
+        ))
+    });
     if let Err(error) = created {
         let _ = fs::remove_file(&path);
         return Err(error);

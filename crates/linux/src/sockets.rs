@@ -145,7 +145,10 @@ pub(crate) fn open_rtnetlink() -> Result<Netlink, KernelError> {
 
 /// Returns the error for a request that needs a sandbox when no sandbox was opened.
 fn no_sandbox() -> KernelError {
-    KernelError::other("enter the sandbox", "it does not exist any more")
+    KernelError::other(
+        "enter the sandbox",
+        "it does not exist any more; the container has probably ended, so start it again",
+    )
 }
 
 /// Returns the error of a request that the kernel has refused. `what` is its verb and object.

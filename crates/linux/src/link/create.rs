@@ -185,7 +185,8 @@ impl Creation<'_> {
     /// Looks up the link that was just created.
     fn look_up(&self, sockets: &mut Sockets, netns: Netns, name: &str) -> Result<CreatedLink, KernelError> {
         let link = get(sockets, netns, &LinkName::Name(name.to_owned()))?;
-        let link = link.ok_or_else(|| self.error(Errno::ENODEV, "another program has deleted the new link"))?;
+        let link =
+            link.ok_or_else(|| self.error(Errno::ENODEV, "another program has deleted the new link; try again"))?;
         Ok(created_link(&link))
     }
 

@@ -128,7 +128,12 @@ fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
         set_up(&mut sockets, &name)?;
         open_packet_socket(&name).map_err(|error| KernelError::io(WHAT, &error))
     });
-    thread.join().unwrap_or_else(|_| Err(KernelError::other(WHAT, "the thread that creates the veth has panicked")))
+    thread.join().unwrap_or_else(|_| {
+        Err(KernelError::other(
+            WHAT,
+            "the thread that creates the veth has panicked; this is a bug in cnm, please report it",
+        ))
+    })
 }
 
 fn open_packet_socket(link: &str) -> io::Result<File> {
@@ -155,7 +160,11 @@ fn set_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
     const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
     const UP: u32 = libc::IFF_UP.cast_unsigned();
     let link = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))?;
-    let index = link.ok_or_else(|| KernelError::other(WHAT, format!("another program has deleted {name}")))?.index;
+    let index = link
+        .ok_or_else(|| {
+            KernelError::other(WHAT, format!("another program has deleted the temporary veth {name}; try again"))
+        })?
+        .index;
 
     // Only the reply to the last message counts. The first message fails if the kernel has no IPv6.
     send(sockets, |batch| {
