@@ -239,7 +239,10 @@ pub trait Firewall {
             (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
             (ForwardingBackend::Iptables, _) => self.usable(Backend::Iptables),
             (ForwardingBackend::Auto, preferred) => self.usable(preferred),
-            (ForwardingBackend::Firewalld, _) => Err(KernelError::other("use firewalld", "it is not running")),
+            (ForwardingBackend::Firewalld, _) => Err(KernelError::other(
+                "use firewalld",
+                "it is not running; start it (systemctl start firewalld), or choose another backend",
+            )),
         }
     }
 
