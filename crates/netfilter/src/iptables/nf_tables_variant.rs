@@ -94,7 +94,12 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
         }
 
         let translate = |rule| {
-            let error = || KernelError::other("write a rule of iptables by netlink", "it has an unknown option");
+            let error = || {
+                KernelError::other(
+                    "write a rule of iptables by netlink",
+                    "it has an unknown option; this is a bug in cnm, please report it",
+                )
+            };
             to_nft(rule, family).ok_or_else(error)
         };
         match change {

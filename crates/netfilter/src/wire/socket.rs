@@ -73,7 +73,8 @@ impl Nft {
         let mut nft = Self { socket, has_cache: false };
         match nft.ask(requests) {
             Err(error) if error.errno == EINVAL => {
-                let message = "this kernel has no nf_tables (CONFIG_NF_TABLES)";
+                let message =
+                    "this kernel has no nf_tables (CONFIG_NF_TABLES); run `modprobe nf_tables`, or boot another kernel";
                 Err(KernelError::new("use nftables", error.errno, message))
             }
             result => result.map(|view| (nft, view)),
@@ -169,7 +170,10 @@ impl Nft {
     fn commit_once(&mut self, generation: Option<u32>, steps: &[Step]) -> Result<(), KernelError> {
         match self.send(generation, steps, SendMode::Commit)? {
             Outcome::Acknowledged => Ok(()),
-            Outcome::NoReply => Err(KernelError::other("change nf_tables", "the kernel did not answer")),
+            Outcome::NoReply => Err(KernelError::other(
+                "change nf_tables",
+                "the kernel did not answer, so the firewall rules may be unchanged; try again",
+            )),
             Outcome::Refused { index: 0, refusal } if refusal.errno == ERESTART => Err(KernelError::new(
                 "change nf_tables",
                 ERESTART,

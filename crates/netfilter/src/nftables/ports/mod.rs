@@ -87,7 +87,10 @@ pub(crate) fn install(
                 }
                 listed = registry.listed_ports().collect();
             } else if registry.ranges.is_empty() {
-                return Err(KernelError::other("publish ports", "the container was disconnected at the same time"));
+                return Err(KernelError::other(
+                    "publish ports",
+                    "the container was disconnected at the same time; connect it again if it still needs the ports",
+                ));
             }
 
             let before = expected(&registry.entries);
