@@ -33,15 +33,19 @@ pub fn find(path: &str, kind: &str) -> Result<PathBuf, Error> {
 /// Finds the executable of a plugin like [`find`], and returns its metadata, too.
 fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Error> {
     if kind.is_empty() {
-        return Err(Error::internal("no plugin name provided"));
+        return Err(
+            Error::internal("no plugin name provided").with_details("set \"type\" in the network configuration")
+        );
     }
     if kind.contains('/') {
-        return Err(Error::internal(format!("invalid plugin name: {kind}")));
+        return Err(Error::internal(format!("invalid plugin name: {kind}"))
+            .with_details("\"type\" must be the name of a file in CNI_PATH, without a directory"));
     }
     // Skip empty entries, which would make the search look in the current directory.
     let directories: Vec<&str> = path.split(':').filter(|directory| !directory.is_empty()).collect();
     if directories.is_empty() {
-        return Err(Error::internal("no paths provided"));
+        return Err(Error::internal("no paths provided")
+            .with_details("set CNI_PATH to the directory of the plugins, for example /opt/cni/bin"));
     }
     directories
         .iter()
