@@ -227,6 +227,9 @@ pub(crate) fn explain(error: &io::Error, ifname: &str, timeouts: Timeouts) -> cn
         }
         io::ErrorKind::ConnectionRefused => {
             cni::Error::internal(format!("the DHCP server on {ifname} has refused the address that it had offered"))
+                .with_details(
+                    "try again; if it persists, see the server's log, and look for a second DHCP server on the LAN",
+                )
         }
         _ => cni::Error::internal(format!("cannot request a DHCP lease on {ifname}: {error}")),
     }

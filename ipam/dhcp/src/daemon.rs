@@ -107,7 +107,7 @@ impl Daemon {
                 match self.end_if_idle(listener, socket_inode) {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
-                    Err(error) => log::warn(format!("cannot remove the idle daemon's socket: {error}")),
+                    Err(error) => log::warn(format!("cannot remove the idle daemon's socket: {error}; trying again")),
                 }
             }
         }
@@ -123,7 +123,7 @@ impl Daemon {
             Err(error) => {
                 // Sleep to avoid a busy loop: the connection stays in the backlog, for example until a file descriptor
                 // is free.
-                log::warn(format!("cannot accept a connection from a plugin: {error}"));
+                log::warn(format!("cannot accept a connection from a plugin: {error}; trying again"));
                 let _ = poll(&mut [], timeout);
                 return;
             }
@@ -182,7 +182,8 @@ impl Daemon {
     fn spawn(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) -> bool {
         let daemon = Arc::clone(self);
         let spawned = thread::Builder::new().stack_size(256 << 10).spawn(move || work(&daemon));
-        spawned.inspect_err(|error| log::warn(format!("cannot start a thread: {error}"))).is_ok()
+        let advice = "requests and renewals need threads; check the free memory and the daemon's task limit (TasksMax)";
+        spawned.inspect_err(|error| log::warn(format!("cannot start a thread: {error}; {advice}"))).is_ok()
     }
 
     /// Removes the socket and returns `true` if the daemon can exit: a plugin has started it, and no lease or request

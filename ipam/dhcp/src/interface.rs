@@ -37,7 +37,12 @@ impl Interface {
             None => LinkName::Name(ifname.to_owned()),
         };
         let link = linux.link(Netns::Sandbox, &name)?;
-        let link = link.ok_or_else(|| Error::internal(format!("there is no interface {ifname} in the sandbox")))?;
+        let link = link.ok_or_else(|| {
+            Error::internal(format!("there is no interface {ifname} in the sandbox")).with_details(
+                "dhcp needs the interface that a plugin such as macvlan creates; if it was deleted, restart the \
+                 container",
+            )
+        })?;
         // Keep the saved MAC address for a renamed interface: KubeVirt renames it, and moves its MAC address to the
         // virtual machine.
         let mac = match known {
@@ -118,7 +123,8 @@ impl Interface {
                 Err(error) if belongs_to(route, transition.to) => outcome = Err(error),
                 // This route is not from the lease, so its gateway may be outside the new subnet. That is not fatal.
                 Err(error) => log::warn(format!(
-                    "cannot restore a route after the lease of {} changed: {error}",
+                    "cannot restore a route after the lease of {} changed: {error}; if the container needs \
+                     the route, add it with a gateway in the new subnet",
                     transition.from.address
                 )),
             }

@@ -223,7 +223,8 @@ impl Leases {
                 .with_details("`cnm repair` requests the lease from the DHCP server again"));
         };
         match renewal.problem() {
-            Some(problem) => Err(Error::new(DRIFT, format!("dhcp: {problem}"))),
+            Some(problem) => Err(Error::new(DRIFT, format!("dhcp: {problem}"))
+                .with_details("the daemon keeps trying, see: journalctl -t cni-dhcp")),
             None => Ok(renewal.lease.binding.address),
         }
     }
@@ -324,7 +325,10 @@ impl Leases {
         let problems =
             self.select(|renewal| if renewal.lease.attachment.network == network { renewal.problem() } else { None });
         let Some(first) = problems.first() else { return Ok(()) };
-        let details = format!("containers without a lease: {}", problems.len());
+        let details = format!(
+            "containers without a lease: {}; the daemon keeps trying, see: journalctl -t cni-dhcp",
+            problems.len()
+        );
         Err(Error::new(Code::LimitedConnectivity, format!("dhcp: {first}")).with_details(details))
     }
 }

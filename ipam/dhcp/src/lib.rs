@@ -171,7 +171,9 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         let recorded = recorded_addresses(request)?;
         let Some(&Ip { address: IpNet::V4(address), gateway, .. }) = recorded.first() else {
-            return Err(Error::config("prevResult has no IPv4 address"));
+            return Err(Error::config("prevResult has no IPv4 address").with_details(
+                "dhcp cannot tell which address to request again; restart the container to get a new lease",
+            ));
         };
 
         let repair =

@@ -76,7 +76,15 @@ pub(crate) struct ValidAttachment {
 impl DaemonRequest {
     /// Parses a request from one line of JSON.
     pub(crate) fn parse(line: &str) -> Result<Self, Error> {
-        serde_json::from_str(line).map_err(|error| Error::new(Code::Decoding, format!("invalid request: {error}")))
+        serde_json::from_str(line).map_err(|error| {
+            Error::new(
+                Code::Decoding,
+                format!(
+                    "invalid request: {error}; the dhcp plugin and the running `dhcp daemon` may be from different \
+                     releases; restart the daemon"
+                ),
+            )
+        })
     }
 }
 

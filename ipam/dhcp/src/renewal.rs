@@ -200,7 +200,11 @@ impl Renewal {
         let net = binding.net();
         let had_failed = self.asking.reset();
         if net != old.net() {
-            log::warn(format!("{subject}: the server has changed the address from {} to {net}", old.net()));
+            log::warn(format!(
+                "{subject}: the server has changed the address from {} to {net}; the runtime still has the old \
+                 address, so run `cnm repair`, or restart the container",
+                old.net()
+            ));
         } else if has_changed {
             log::info(format!("{subject}: the server has changed the routes"));
         } else if had_failed || self.lease.state != State::Bound {

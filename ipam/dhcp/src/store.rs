@@ -51,7 +51,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
         match read(&path) {
             Ok(Some(lease)) => leases.push(lease),
             Ok(None) => {}
-            Err(error) => log::warn(error),
+            Err(error) => log::warn(format!("{error}; this lease is not renewed until `cnm repair` requests it again")),
         }
     }
     leases
