@@ -46,12 +46,16 @@ impl Plugin for Static {
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let wanted = Conf::parse(request)?.ips;
-        let previous = request.prev_result()?.ok_or_else(|| Error::config("Required prevResult missing"))?;
+        let previous = request.prev_result()?.ok_or_else(|| {
+            Error::config("Required prevResult missing")
+                .with_details("the container runtime must pass the result of ADD as prevResult")
+        })?;
         for ip in wanted {
             let Some(recorded) = previous.ips.iter().find(|recorded| recorded.address.addr() == ip.address.addr())
             else {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
-                return Err(Error::new(DRIFT, msg));
+                return Err(Error::new(DRIFT, msg)
+                    .with_details("the container was connected with other addresses; restart it to apply this one"));
             };
             // Compare the gateway only if one is configured. Without a configured gateway, the calling plugin, such as
             // `bridge`, may have chosen one itself.
@@ -59,8 +63,10 @@ impl Plugin for Static {
                 let address = ip.address.addr();
                 let ifname = &request.ifname;
                 let msg = format!("static: Failed to match addr {address} on interface {ifname}");
-                return Err(Error::new(DRIFT, msg)
-                    .with_details("the gateway in prevResult differs from the configured gateway"));
+                return Err(Error::new(DRIFT, msg).with_details(
+                    "the gateway in prevResult differs from the configured gateway; restart the container to \
+                     apply the configured one",
+                ));
             }
         }
         Ok(())
