@@ -44,7 +44,9 @@ pub(crate) fn check<'a>(list: &str, keys: impl Iterator<Item = &'a str>) -> Resu
                 "Sysctl {key} is not allowed. Only the following sysctls are allowed: [{}]",
                 lines.join(" ")
             ))
-            .with_details(format!("{FILE} lists the allowed sysctls")));
+            .with_details(format!(
+                "{FILE} lists the allowed sysctls; add a line for this one, or remove it from the network"
+            )));
         }
     }
     Ok(())
