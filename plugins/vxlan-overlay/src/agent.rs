@@ -60,7 +60,10 @@ impl Check<'_> {
             Ok(response) => Node::root(response),
             Err(reason) if self.pod_network && request.command == Command::Add => {
                 return Err(Error::new(Code::TryAgain, format!("overlay-agent does not answer: {reason}"))
-                    .with_details("other nodes would not reach the pod; it starts when the agent runs again"));
+                    .with_details(
+                        "other nodes would not reach the pod, so it starts only when the agent runs again; see \
+                         `kubectl --namespace cnm get pod`, or on the node `systemctl status overlay-agent`",
+                    ));
             }
             Err(reason) => {
                 let host_subnets = self.read_saved(request, context)?;

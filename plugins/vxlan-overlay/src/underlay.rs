@@ -337,10 +337,11 @@ fn path_mtu(
     for (peer, route) in routes.iter().filter(|(_, route)| !is_local(route)) {
         let Some(route) = route else {
             let text = format!("peers: this host has no route to {peer}");
+            let advice = "add a route to that host, or correct its address in peers";
             match request.command {
-                Command::Check => return Err(Error::new(CHECK_FAILED, text)),
+                Command::Check => return Err(Error::new(CHECK_FAILED, text).with_details(advice)),
                 Command::Status if request.asks_for_all_problems() => {
-                    return Err(Error::new(Code::LimitedConnectivity, text));
+                    return Err(Error::new(Code::LimitedConnectivity, text).with_details(advice));
                 }
                 Command::Add | Command::Del | Command::Gc | Command::Status | Command::Version => continue,
             }
