@@ -67,7 +67,10 @@ impl Daemon {
     pub async fn failure(&mut self) -> anyhow::Error {
         let Some(child) = &mut self.child else { return std::future::pending().await };
         match child.wait().await {
-            Ok(status) => anyhow!("{} has ended: {status}", self.command[0]),
+            Ok(status) => anyhow!(
+                "{} has ended: {status}; see the log above for the cause; kubelet restarts this container",
+                self.command[0]
+            ),
             Err(error) => error.into(),
         }
     }

@@ -40,7 +40,7 @@ pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
 
 /// The readiness probe. It fails with the reason why the node is not ready, which kubelet shows as a Kubernetes Event.
 pub fn check_ready() -> anyhow::Result<()> {
-    let failure = read(STATE).context("the daemon has not started yet")?;
+    let failure = read(STATE).context("the daemon has not started yet; if this lasts, see the log of cnm's pod")?;
     ensure!(failure.is_empty(), failure);
     Ok(())
 }
@@ -48,7 +48,11 @@ pub fn check_ready() -> anyhow::Result<()> {
 /// The liveness probe.
 pub fn check_alive() -> anyhow::Result<()> {
     let silence = fs::metadata(STATE)?.modified()?.elapsed().unwrap_or_default();
-    ensure!(silence < MAX_SILENCE, "the daemon has been unresponsive for {} seconds", silence.as_secs());
+    ensure!(
+        silence < MAX_SILENCE,
+        "the daemon has been unresponsive for {} seconds; kubelet restarts it if this lasts",
+        silence.as_secs()
+    );
     Ok(())
 }
 

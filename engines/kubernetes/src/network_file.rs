@@ -64,7 +64,10 @@ pub fn remove() -> anyhow::Result<()> {
 /// leads to the deleted directory, and only a restart renews the mount.
 pub fn check_stamp_directory() -> anyhow::Result<()> {
     let is_deleted = Path::new(STAMP_DIRECTORY).metadata().is_ok_and(|directory| directory.nlink() == 0);
-    anyhow::ensure!(!is_deleted, "{STAMP_DIRECTORY} was deleted on the node, so this container must restart");
+    anyhow::ensure!(
+        !is_deleted,
+        "{STAMP_DIRECTORY} was deleted on the node, so this container must restart; kubelet does that by itself"
+    );
     Ok(())
 }
 

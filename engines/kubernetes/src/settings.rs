@@ -47,7 +47,7 @@ impl Settings {
     /// If a value is not valid. The error names its variable.
     pub fn parse(variable: impl Fn(&str) -> String) -> anyhow::Result<Self> {
         let node = variable("NODE_NAME");
-        ensure!(!node.is_empty(), "NODE_NAME is not set");
+        ensure!(!node.is_empty(), "NODE_NAME is not set; cnm's DaemonSet must set it from the field spec.nodeName");
         let value = |name| variable(name).trim().to_ascii_lowercase();
 
         let mode = match &*value("MODE") {
@@ -82,7 +82,10 @@ impl Settings {
         let wireguard_port = parse_port("WIREGUARD_PORT", &value("WIREGUARD_PORT"))?;
         let subnets = parse_subnets("POD_SUBNETS", &value("POD_SUBNETS"))?;
         let unmasqueraded = IpNet::aggregate(&parse_subnets("NO_MASQUERADE", &value("NO_MASQUERADE"))?);
-        ensure!(unmasqueraded.len() <= MAX_UNMASQUERADED, "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets");
+        ensure!(
+            unmasqueraded.len() <= MAX_UNMASQUERADED,
+            "NO_MASQUERADE: more than {MAX_UNMASQUERADED} subnets; combine them into fewer, larger subnets"
+        );
         Ok(Self {
             node,
             pod_name: variable("POD_NAME"),

@@ -55,7 +55,12 @@ fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Res
         format!("{pod_cidr}, the podCIDR of node {node}, is not in POD_SUBNETS: correct the manifest")
     })?;
 
-    let first = first_address(pod_cidr).with_context(|| format!("the podCIDR {pod_cidr} is too small"))?;
+    let first = first_address(pod_cidr).with_context(|| {
+        format!(
+            "the podCIDR {pod_cidr} is too small; lower kube-controller-manager's --node-cidr-mask-size, and \
+             register node {node} again"
+        )
+    })?;
     let last = match pod_cidr.broadcast() {
         IpAddr::V4(broadcast) => Ipv4Addr::from_bits(broadcast.to_bits().saturating_sub(1)).into(),
         last @ IpAddr::V6(_) => last,

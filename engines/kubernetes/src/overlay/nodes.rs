@@ -20,7 +20,8 @@ const SEEDS: usize = 3;
 /// If the node has no address yet.
 pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: SocketAddr) -> anyhow::Result<String> {
     let address = nodes.get(name).and_then(|node| node.addresses.first());
-    let address = *address.with_context(|| format!("node {name} has no InternalIP and no ExternalIP"))?;
+    let address = *address
+        .with_context(|| format!("node {name} has no InternalIP and no ExternalIP; set kubelet's --node-ip"))?;
 
     // Quote the values as JSON, whose strings and arrays are also valid TOML.
     let seeds = json!(seeds(nodes, name, address));

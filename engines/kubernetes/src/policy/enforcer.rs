@@ -255,7 +255,10 @@ impl Enforcer {
     }
 
     fn admit(&mut self, request: &str) -> anyhow::Result<()> {
-        let (verb, link) = request.trim().split_once(' ').context("the request names no interface")?;
+        let (verb, link) = request
+            .trim()
+            .split_once(' ')
+            .context("the request names no interface, which is a bug in the CNI plugin")?;
         self.table.check_quickly()?;
         self.needs_scan = true;
         self.synchronize();
@@ -265,7 +268,10 @@ impl Enforcer {
 
         ensure!(self.needs_pods() && self.has_all_objects(), "cnm's pod is still reading the policies and pods");
         ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod has lost the API");
-        let sandbox = self.cluster.sandbox(link).context("cnm's pod does not see the plugin's files in /run/cnm")?;
+        let sandbox = self.cluster.sandbox(link).context(
+            "cnm's pod does not see the plugin's files in /run/cnm; delete cnm's pod, so that it mounts the \
+             node's directory again",
+        )?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
         if verb == ADMIT {
             self.delete_inherited_connections(&sandbox.addresses.clone())?;
@@ -298,7 +304,7 @@ impl Enforcer {
             Enforcement::Unsupported => "enforcing them needs the mode vxlan, direct or wireguard",
         };
         let namespace = self.cluster.namespaces_with_policies().next()?;
-        let msg = format!("cnm does not enforce the cluster's NetworkPolicies, such as those of namespace {namespace}");
+        let msg = format!("cnm does not enforce the cluster's NetworkPolicies, for example in namespace {namespace}");
         Some(Problem::warning(msg, advice))
     }
 
@@ -311,11 +317,18 @@ impl Enforcer {
 
         let mut problems = Vec::new();
         if let Some(error) = self.error.as_ref().or(self.watch_errors.values().next()) {
-            let advice = "apply the whole manifest of this version if the API refuses cnm's service account";
-            let advice = if self.error.is_none() { advice } else { "" };
+            let advice = if self.error.is_none() {
+                "cnm tries again by itself; apply the whole manifest of this version if the API refuses cnm's \
+                 service account"
+            } else {
+                "cnm tries again by itself; until it succeeds, new pods do not start in namespaces with a policy"
+            };
             problems.push(Problem::critical(format!("NetworkPolicies are not up to date: {error}"), advice));
         } else if !self.has_all_objects() {
-            problems.push(Problem::critical("the API has not listed the NetworkPolicies and their pods yet", ""));
+            problems.push(Problem::critical(
+                "the API has not listed the NetworkPolicies and their pods yet",
+                "wait: this is normal after cnm's pod starts; if it lasts, check that this node reaches the API server",
+            ));
         }
         let is_applied = problems.is_empty();
 
@@ -325,8 +338,10 @@ impl Enforcer {
                 "another project's ptp has connected pod {namespace}/{name}; such pods start before their \
                  NetworkPolicies hold, and can forge their address"
             );
-            problems
-                .push(Problem::error(msg, "delete cnm's pod so that it installs its plugins, then delete that pod"));
+            problems.push(Problem::error(
+                msg,
+                format!("delete cnm's pod so that it installs its plugins, then delete pod {namespace}/{name}"),
+            ));
         }
         Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }
     }

@@ -49,7 +49,7 @@ impl Pods {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
                     Err(error) => {
                         let msg = format!("cannot free the addresses of {pod}: {error}");
-                        problems.push(Problem::warning(msg, ""));
+                        problems.push(Problem::warning(msg, "the pod's sandbox is gone; cnm tries again by itself"));
                     }
                 }
             } else if !endpoint.is_in_use {
@@ -67,7 +67,10 @@ impl Pods {
                 // The pod has renamed its interface, as KubeVirt does. Such a pod manages the interface itself, so
                 // leave the MTU alone.
             } else if let Err(error) = set_mtu(&runtime, &attachment, &endpoint.netns, mtu) {
-                problems.push(Problem::warning(format!("cannot change the MTU of {pod}: {error:#}"), ""));
+                problems.push(Problem::warning(
+                    format!("cannot change the MTU of {pod}: {error:#}"),
+                    "cnm tries again by itself; if this lasts, delete the pod: its replacement gets the new MTU",
+                ));
             } else {
                 self.running
                     .extend(attachment.ips().map(|address| PodAddress { address, netns: endpoint.netns.clone() }));
@@ -77,7 +80,10 @@ impl Pods {
         if !outside_pod_cidr.is_empty() {
             let pods = outside_pod_cidr.join(", ");
             let msg = format!("these pods have addresses of a podCIDR that this node has lost: {pods}");
-            problems.push(Problem::error(msg, "delete them"));
+            problems.push(Problem::error(
+                msg,
+                "delete them, so that their replacements get addresses of the current podCIDR",
+            ));
         }
         if !hidden.is_empty() {
             let msg = format!("host ports are not restored for sandboxes that cnm cannot see: {}", hidden.join(", "));

@@ -135,7 +135,10 @@ impl Probes {
         // rounds, before any target has missed enough pings to count as unreachable.
         self.has_been_connected |= sample.is_empty() || !replied.is_empty();
         if !self.has_been_connected && !problems.iter().any(Problem::is_critical) {
-            problems.push(Problem::critical("no other node has answered a ping yet", ""));
+            problems.push(Problem::critical(
+                "no other node has answered a ping yet",
+                "wait a few seconds: cnm keeps pinging, and then names the nodes that it cannot reach",
+            ));
         }
         problems
     }

@@ -147,7 +147,10 @@ impl RoutedNode {
         } else {
             // Skip the pings until this node's annotation is written. Other nodes create their routes to this node from
             // the annotation, so the pings would only time out and delay the patch below.
-            problems.push(Problem::critical("the other nodes do not know this node's mode yet", ""));
+            problems.push(Problem::critical(
+                "the other nodes do not know this node's mode yet",
+                "wait: cnm advertises its MODE in an annotation of this node, and tries again by itself",
+            ));
         }
 
         if let Some(patch) = NodePatch::needed(node, &wiring.advertisement, connectivity(&problems))
@@ -186,12 +189,18 @@ impl RoutedNode {
             let pause = (start.elapsed() * ROUTES_PAUSE_FACTOR).min(MAX_ROUTES_PAUSE);
             self.route_comparison = PeriodicStep { problems, due: start + pause };
         }
-        let wiring = self.router.wiring().context("the node has no routes")?;
+        let wiring = self
+            .router
+            .wiring()
+            .context("the node has no routes to other nodes' pods after cnm has set them up; report this as a bug")?;
         let configuration = wiring.configuration();
         if self.enforcement == Enforcement::On && !self.has_network && !policies::is_list_current() {
             // Do not install the CNI configuration yet. It would let pods start unprotected, because the plugin does
             // not know yet which namespaces have NetworkPolicies.
-            return Ok(vec![Problem::critical("the node has not read the NetworkPolicies yet", "")]);
+            return Ok(vec![Problem::critical(
+                "the node has not read the NetworkPolicies yet",
+                "wait: new pods can start once cnm has read them; if this lasts, see the log of cnm's pod",
+            )]);
         }
         network_file::install(configuration.clone())?;
         self.has_network = true;

@@ -31,7 +31,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the pod has no service account.
 pub(crate) fn connect() -> anyhow::Result<Client> {
-    let mut config = Config::incluster().context("read the service account of the pod")?;
+    let mut config = Config::incluster().context(
+        "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
+    )?;
     config.connect_timeout = Some(WRITE_TIMEOUT);
     config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
     Client::try_from(config).context("create the Kubernetes API client")
@@ -61,7 +63,7 @@ pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'sta
             Ok(Event::InitDone) => Some(Ok(NodeEvent::All(std::mem::take(&mut listed)))),
             Ok(Event::Apply(node)) => Some(Ok(NodeEvent::One(node.name_any(), Some(parse_node(node))))),
             Ok(Event::Delete(node)) => Some(Ok(NodeEvent::One(node.name_any(), None))),
-            Err(error) => Some(Err(anyhow::anyhow!("watch the nodes: {error}"))),
+            Err(error) => Some(Err(anyhow::anyhow!("cannot watch the nodes: {error}"))),
         })
     };
     watcher(Api::all(client.clone()), watch_config(name)).default_backoff().filter_map(translate).boxed()
@@ -116,7 +118,7 @@ pub(crate) async fn patch_node(client: &Client, name: &str, change: NodePatch<'_
     let api = Api::<core::Node>::all(client.clone());
     tokio::time::timeout(WRITE_TIMEOUT, api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)))
         .await
-        .context("annotate this node: the API does not answer")?
-        .context("annotate this node")?;
+        .context("cannot annotate this node: the API does not answer; cnm tries again by itself")?
+        .context("cannot annotate this node (cnm needs the API server, and the permission to patch nodes/status)")?;
     Ok(())
 }

@@ -79,8 +79,9 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
 /// Prepares the container for the daemon: gives it access to the node's network sysctls and network namespaces, and
 /// protects the lock files. Also marks the pod as not ready yet.
 fn prepare() -> anyhow::Result<()> {
-    files::report(Some("the node has no pod network yet"))?;
-    make_network_sysctls_writable().context("make /proc/sys/net writable")?;
+    files::report(Some("the node has no pod network yet; if this lasts, see the log of cnm's pod"))?;
+    make_network_sysctls_writable()
+        .context("cannot make /proc/sys/net writable (the container needs the securityContext of cnm's manifest)")?;
     // Make the pods' network namespaces visible. The manifest mounts either their directory itself, or the node's
     // /proc/1 at /node-init. The second case needs a symbolic link, which may exist from before a container restart.
     if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
@@ -88,7 +89,8 @@ fn prepare() -> anyhow::Result<()> {
     }
     // kubelet creates the lock files readable by all users, who could then lock them and block the plugins.
     for lock in LOCKS {
-        fs::set_permissions(lock, Permissions::from_mode(0o600)).with_context(|| format!("restrict {lock}"))?;
+        fs::set_permissions(lock, Permissions::from_mode(0o600))
+            .with_context(|| format!("set the mode of {lock} to 0600"))?;
     }
     Ok(())
 }

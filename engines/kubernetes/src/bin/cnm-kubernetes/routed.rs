@@ -32,8 +32,13 @@ const MAX_API_SILENCE: Duration = Duration::from_secs(25);
 
 /// Watches the Kubernetes nodes and reconciles this node's pod network, until SIGTERM.
 pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Signal) -> anyhow::Result<()> {
-    let metrics =
-        metrics::serve(settings.metrics).inspect_err(|error| log::warn(format!("{error:#}"))).unwrap_or_default();
+    let metrics = metrics::serve(settings.metrics)
+        .inspect_err(|error| {
+            log::warn(format!(
+                "cannot {error:#}; cnm runs without metrics: set METRICS_ADDRESS to a free address and port"
+            ));
+        })
+        .unwrap_or_default();
     let mut node = RoutedNode::new(settings.clone())?;
     // This child process restores the pods' rules if another program deletes them. It is started once the node has its
     // CNI configuration.
@@ -79,7 +84,11 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         if node.has_network()
             && let Err(error) = watcher.start()
         {
-            problems.push(Problem::critical(format!("{error:#}"), ""));
+            problems.push(Problem::critical(
+                format!("{error:#}"),
+                "deleted firewall rules of pods are not restored until `cnm repair --watch` starts; cnm tries \
+                 again by itself",
+            ));
         }
 
         let address = node.address();

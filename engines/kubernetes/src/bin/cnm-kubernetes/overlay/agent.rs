@@ -71,10 +71,15 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         // overlay while that host's agent runs.
         agent.stop().await;
         files::remove(files::AGENT)?;
-        bail!("node {} is deleted, so overlay-agent is stopped", settings.node);
+        bail!(
+            "node {} is deleted, so overlay-agent is stopped; restart its kubelet to register the node again",
+            settings.node
+        );
     };
 
-    let overlay = settings.overlay(None).context("POD_SUBNETS is not set")?;
+    let overlay = settings
+        .overlay(None)
+        .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
     let network = network::configuration(&settings.node, &overlay, &node.pod_cidrs)?;
     let new = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
     let old = files::read(files::AGENT).unwrap_or_default();
@@ -83,7 +88,9 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         // container, and then nothing would watch the Secret for a corrected key.
         files::write(files::UNCHECKED_AGENT, &new, Access::Private)?;
         let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT]).await;
-        checked.context("the key in the Secret is not used, because it is invalid")?;
+        checked.context(
+            "the key in the Secret is not used, because it is invalid (restore the previous key in cnm's Secret)",
+        )?;
         // Keep a copy of the key, from which the Secret is restored if it becomes empty.
         files::write(files::KEY, &key, Access::Private)?;
         files::write(files::AGENT, &new, Access::Private)?;

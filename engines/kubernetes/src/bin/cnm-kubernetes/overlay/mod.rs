@@ -79,7 +79,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of 0.2.0 until MODE is set");
     if !settings.unmasqueraded.is_empty() {
-        log::warn("NO_MASQUERADE has no effect in the overlay");
+        log::warn("NO_MASQUERADE has no effect in the overlay; unset it: only vxlan, direct and wireguard use it");
     }
     let mut agent = Daemon::new(&["cnm-kubernetes", "agent"]);
     agent.variables = vec![

@@ -47,7 +47,8 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
             // Restore the file if another program has deleted or broken it.
             failure.report(network_file::install(serde_json::from_str(text)?));
         }
-        let waiting = (!has_agent || applied.is_none()).then_some("overlay-agent does not run; see the log");
+        let waiting =
+            (!has_agent || applied.is_none()).then_some("overlay-agent does not run; see the log of cnm's pod");
         // Pass the reason why the node is not ready, if any, to the readiness probe.
         files::report(failure.0.as_deref().or(waiting))?;
 

@@ -60,7 +60,7 @@ impl PolicyThread {
         let settings = settings.clone();
         std::thread::spawn(move || {
             if let Err(error) = runtime.block_on(run(&settings, node_receiver, &report_sender)) {
-                log::error(format!("{error:#}"));
+                log::error(format!("cannot enforce NetworkPolicies: {error:#}"));
             }
         });
         Ok(Self { nodes, report })
@@ -79,7 +79,11 @@ impl PolicyThread {
     pub(crate) fn report(&self) -> anyhow::Result<Report> {
         let (report, time) = self.report.borrow().clone();
         let is_alive = self.report.has_changed().is_ok() && time.elapsed() < MAX_SILENCE;
-        ensure!(is_alive, "the thread that enforces NetworkPolicies has stopped");
+        ensure!(
+            is_alive,
+            "the thread that enforces NetworkPolicies has stopped; kubelet restarts this container. If no earlier \
+             log line names a cause, report this as a bug"
+        );
         Ok(report)
     }
 }
