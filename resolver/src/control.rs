@@ -53,7 +53,9 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     // Create the control socket before reading the files. A plugin that finds no socket cannot report its change, so in
     // the opposite order a change between the two steps would be missed.
     for error in sandboxes.borrow_mut().update_all() {
-        log::warn(error);
+        log::warn(format!(
+            "cannot restore container DNS: {error}; `cnm status` shows whether a running container is affected"
+        ));
     }
     spawn_local(close_unmounted(Rc::clone(&sandboxes)));
     spawn_local(close_abandoned(Rc::clone(&sandboxes)));

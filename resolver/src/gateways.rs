@@ -81,7 +81,9 @@ impl Gateways {
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
                 }
             }
-            Err(error) if self.has_redirected => log::warn(error),
+            Err(error) if self.has_redirected => log::warn(format!(
+                "cannot update the rules for DNS queries to the networks' gateways: {error}; run `cnm repair`"
+            )),
             Err(error) => {
                 log::info(format!("cannot redirect DNS queries, so listening on port {PORT} of the gateways: {error}"));
                 self.redirection = None;

@@ -82,7 +82,7 @@ pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::error(error);
+            log::error(format!("the DNS server for containers exits: {error}; `cnm repair` starts it again"));
             ExitCode::FAILURE
         }
     }
@@ -118,7 +118,10 @@ fn run() -> io::Result<()> {
 
     // Drop the capabilities before starting any thread, because they are per thread.
     if let Err(error) = privileges::drop_unneeded() {
-        log::warn(format!("cannot drop capabilities: {error}"));
+        log::warn(format!(
+            "cannot drop capabilities: {error}; DNS works, but the resolver keeps more privileges than it needs. \
+             Check whether seccomp or a security module denies capset or prctl"
+        ));
     }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     LocalSet::new().block_on(&runtime, control::serve(directory, &lock_file, inherited))
