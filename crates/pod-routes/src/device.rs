@@ -90,7 +90,10 @@ impl Uplink {
             Some(annotated) => {
                 let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
                 *source.with_context(|| {
-                    format!("{TUNNEL_ADDRESS_ANNOTATION}: this node has no address of the IP version of {annotated}")
+                    format!(
+                        "{TUNNEL_ADDRESS_ANNOTATION}: this node has no address of the IP version of {annotated}; \
+                         correct that annotation, or kubelet's --node-ip"
+                    )
                 })?
             }
         };
@@ -152,13 +155,19 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16,
         delete(kernel, name)?;
         let created = kernel.create(&LinkSpec { mac, group: network_group(OWNER), ..LinkSpec::new(name, kind) });
         let is_unknown = created.as_ref().is_err_and(|error| error.errno == EOPNOTSUPP);
-        ensure!(!is_unknown || mode != Mode::Wireguard, "the kernel lacks {}", KernelFeature::Wireguard);
+        ensure!(
+            !is_unknown || mode != Mode::Wireguard,
+            "the kernel lacks {}; load that module on the node, or set MODE to vxlan, which does not encrypt",
+            KernelFeature::Wireguard
+        );
         created?;
     }
 
     // The previous mode's device is deleted last, so the pods stay connected if the new device cannot be created.
     delete(kernel, unused_device)?;
-    find(kernel, name)?.with_context(|| format!("another program has deleted {name}"))
+    find(kernel, name)?.with_context(|| {
+        format!("another program has deleted {name}, the pods' tunnel device; cnm creates it again by itself")
+    })
 }
 
 /// Returns the public key of the WireGuard device. Sets its UDP port first, and gives a new device a random
@@ -178,7 +187,9 @@ pub(crate) fn public_key(port: u16) -> anyhow::Result<PublicKey> {
     let mut key = [0; KEY_SIZE];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut key)).context("read /dev/urandom")?;
     socket.configure(WIREGUARD, Some(key), port)?;
-    socket.read(WIREGUARD)?.public_key.context("the kernel has not stored the WireGuard key")
+    socket.read(WIREGUARD)?.public_key.context(
+        "the kernel has not stored the WireGuard key; cnm tries again by itself; if this lasts, report it as a bug",
+    )
 }
 
 /// Brings the device up, with its MTU and the gateway addresses. Returns the number of changes.

@@ -274,7 +274,11 @@ impl Router {
         let largest_mtu = uplink.link.mtu.saturating_sub(self.settings.mode.overhead(address));
         let mtu = self.settings.mtu.unwrap_or(largest_mtu);
         if local.pod_cidrs.iter().any(|subnet| subnet.addr().is_ipv6()) {
-            ensure!(mtu >= IPV6_MIN_MTU, "the pods would have the MTU {mtu}, but IPv6 needs {IPV6_MIN_MTU}; set MTU");
+            ensure!(
+                mtu >= IPV6_MIN_MTU,
+                "the pods would have the MTU {mtu}, but IPv6 needs {IPV6_MIN_MTU}; set MTU to at least \
+                 {IPV6_MIN_MTU} in cnm's DaemonSet"
+            );
         }
 
         let tunnel = device::create(kernel, self.settings.mode, address, self.settings.port(), mac)?;
@@ -411,7 +415,10 @@ impl Router {
         let existing = Entries::read(kernel, wiring.links, &main_routes)?;
         match existing.replace(kernel, wiring.links.tunnel, wanted) {
             Ok(count) => self.changes += count,
-            Err(error) => problems.push(Problem::critical(format!("{error:#}"), "")),
+            Err(error) => problems.push(Problem::critical(
+                format!("cannot update the routes to other nodes' pods: {error:#}"),
+                "cnm tries again by itself within a minute",
+            )),
         }
         Ok(problems)
     }
