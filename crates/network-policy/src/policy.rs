@@ -124,7 +124,10 @@ impl Policy {
                 continue;
             }
             let selects_namespaces = entry["namespaceSelector"].is_object();
-            ensure!(selects_namespaces || entry["podSelector"].is_object(), "{entry} is an unknown kind of peer");
+            ensure!(
+                selects_namespaces || entry["podSelector"].is_object(),
+                "{entry} is an unknown kind of peer (expected ipBlock, namespaceSelector or podSelector)"
+            );
             peers.push(Peer::Group(Group::Pods(PodSelector {
                 namespace: if selects_namespaces { None } else { self.subjects.namespace.clone() },
                 namespace_labels: parse_selector(&entry["namespaceSelector"])?,
@@ -165,8 +168,8 @@ fn parse_ports(list: &Value) -> anyhow::Result<Vec<Ports>> {
     let mut ports = Vec::new();
     let mut numbered: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for entry in items(list) {
-        let protocol =
-            parse_protocol(&entry["protocol"]).with_context(|| format!("{entry} has an unknown protocol"))?;
+        let protocol = parse_protocol(&entry["protocol"])
+            .with_context(|| format!("{entry} has an unknown protocol (expected TCP, UDP or SCTP)"))?;
         match &entry["port"] {
             Value::Null => numbered.entry(protocol).or_default().push((0, u16::MAX)),
             Value::String(name) => ports.push(Ports::Named(PortName { protocol, name: name.clone() })),
