@@ -67,7 +67,8 @@ impl<'a> HostProbes<'a> {
     pub fn start(host: &'a Namespace) -> Result<Self, Error> {
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
-                "a program uses NFQUEUE, and the kernel drops its queued packets after a trace",
+                "a program uses NFQUEUE, and the kernel drops its queued packets after a trace, so cnm sends no \
+                 probes; this is not a fault",
             ));
         }
 
@@ -165,7 +166,8 @@ impl<'a> HostProbes<'a> {
         Ok(match self.observe(uplink, probe, &path)? {
             Observation::Lost(cause) => Some(Cause { is_for_reply: true, ..cause }),
             Observation::Passed { output, .. } if self.leads_away(output, container.link()) => {
-                let text = format!("the host routes it to {}, away from the container", self.host.link_name(output));
+                let text =
+                    format!("the host routes the reply to {}, away from the container", self.host.link_name(output));
                 Some(Cause { is_for_reply: true, ..Cause::new(CauseKind::Routing, text) })
             }
             Observation::Passed { .. } => None,

@@ -116,6 +116,7 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
         .with_advice(format!("`{program}-legacy-save --counters` shows which rule or policy counts the packet"));
     }
     Cause::new(CauseKind::Untraced, format!("{text}; connection tracking, IPVS and legacy ebtables are not traced"))
+        .with_advice("examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`")
 }
 
 /// Returns the program to which a rule or policy belongs, if its table or chain shows that.

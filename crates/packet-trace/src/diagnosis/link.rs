@@ -49,7 +49,9 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
 
     if receiver.is_some() || !last.is_leaving() {
         let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
-        return Ok(Cause::new(CauseKind::Untraced, text));
+        return Ok(Cause::new(CauseKind::Untraced, text).with_advice(
+            "`tc filter show dev LINK ingress` (or `egress`) lists a link's filters, and `ip link` its XDP program",
+        ));
     }
     if is_tunnel && !last.is_tunnelled {
         let text =
@@ -60,7 +62,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     if let Some(owner) = namespaces.iter().find(|namespace| namespace.link_with(destination).is_some()) {
         let route = routing::describe_exit(path)?;
         let text = format!("{route} diverts the packet away from {}, which has the destination address", owner.name);
-        return Ok(Cause::new(CauseKind::Routing, text));
+        return Ok(Cause::new(CauseKind::Routing, text)
+            .with_advice("delete or narrow that route, or give the network a subnet that the route does not cover"));
     }
 
     let source = headers.source.ip();

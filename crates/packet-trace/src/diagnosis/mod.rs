@@ -87,7 +87,8 @@ impl<'a> Diagnosis<'a> {
                 endpoint(self.probe.destination),
                 endpoint(self.probe.source)
             );
-            let advice = "the reply must pass the connection tracking that has translated the request";
+            let advice = "route the reply through the host that has translated the request (NAT), and do not \
+                          exempt it from connection tracking";
             return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(advice)));
         }
 
@@ -124,7 +125,8 @@ impl<'a> Diagnosis<'a> {
                 routing::explain(hop, self.origin)
             }
             (Layer::Ip, HookPoint::Input) => {
-                Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel"))
+                Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel")
+                    .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))
             }
             _ => {
                 let cause = link::explain(path, hop, self.namespaces)?;
@@ -153,7 +155,8 @@ impl<'a> Diagnosis<'a> {
             return Ok(Cause::new(
                 CauseKind::Unknown,
                 "the test packet was sent, but is missing in the kernel's trace",
-            ));
+            )
+            .with_advice("trace again: a firewall reload may have disturbed the trace"));
         };
         if error.raw_os_error() == Some(EMSGSIZE)
             && let Some(link) = self.origin.links.get(&route.links[0])
@@ -185,9 +188,9 @@ impl<'a> Diagnosis<'a> {
             (V4, 3, 4) | (V6, 2, _) => {
                 let mtu = u16::from_be_bytes([mtu_high, mtu_low]);
                 let text = format!("the packet is too large: {sender} reports an MTU of {mtu}");
-                return Some(
-                    Cause::new(CauseKind::Mtu, text).with_advice(format!("the sender's MTU must be {mtu} or less")),
-                );
+                return Some(Cause::new(CauseKind::Mtu, text).with_advice(format!(
+                    "lower the MTU of the client's interface (for a container, its network's MTU) to {mtu} or less"
+                )));
             }
             (V4, 3, 0) | (V6, 1, 0) => "network unreachable",
             (V4, 3, 1) | (V6, 1, 3) => "host unreachable",
@@ -211,11 +214,17 @@ fn find_link_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Ca
         return Some(Cause::new(CauseKind::Link, format!("the link {place} is down")).with_advice(advice));
     }
     if matches!(link.operstate, IF_OPER_DOWN | IF_OPER_LOWERLAYERDOWN) {
-        return Some(Cause::new(CauseKind::Link, format!("the link {place} has no carrier")));
+        return Some(
+            Cause::new(CauseKind::Link, format!("the link {place} has no carrier"))
+                .with_advice("check the link's other end: its cable, veth peer, parent link or bridge ports"),
+        );
     }
     if length > link.mtu {
         let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
-        return Some(Cause::new(CauseKind::Mtu, text));
+        return Some(
+            Cause::new(CauseKind::Mtu, text)
+                .with_advice("send smaller packets, or give all links on the path the same MTU"),
+        );
     }
     None
 }

@@ -86,7 +86,8 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
          examined",
         namespace.name, packet.to
     );
-    Ok(fault.unwrap_or(Cause::new(CauseKind::Untraced, text)))
+    Ok(fault
+        .unwrap_or(Cause::new(CauseKind::Untraced, text).with_advice("examine `ip xfrm policy` and `ip rule` there")))
 }
 
 const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or program that has switched it off";

@@ -22,7 +22,9 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
 
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
         let text = format!("policy routing {place} delivers the packet locally, but no proxy accepts it");
-        return Ok(Cause::new(CauseKind::Server, text));
+        return Ok(
+            Cause::new(CauseKind::Server, text).with_advice("start the transparent proxy, or delete its `ip rule`")
+        );
     }
     if protocol != Protocol::Icmp && !has_listener(hop, protocol) {
         let addresses = Vec::from_iter(listeners(hop, protocol).iter().map(IpAddr::to_string));
