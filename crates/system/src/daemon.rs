@@ -143,7 +143,10 @@ fn wait_until_ready(mut command: Child, is_ready: &mut impl FnMut() -> bool) -> 
         if start.elapsed() > START_TIMEOUT {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                format!("the daemon was not ready after {START_TIMEOUT:?}"),
+                format!(
+                    "the daemon was not ready after {START_TIMEOUT:?}; the host may be overloaded: see the system \
+                     journal, and try again"
+                ),
             ));
         }
         thread::sleep(READY_INTERVAL);
@@ -177,13 +180,17 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
             }
             if !programs::is_own_daemon(&path) {
                 let path = path.display();
-                log::warn(format!("{path} was replaced by another project's file; the old binary keeps running"));
+                log::warn(format!(
+                    "{path} was replaced by another project's file; the old binary keeps running, but cannot be \
+                     started again: reinstall cnm (`cnm install`, or its package)"
+                ));
             } else if let Some(version) = read_version(&path) {
                 return notify(NewBinary { path, version });
             } else {
                 let path = path.display();
                 log::warn(format!(
-                    "{path} was replaced, but the new binary does not work; the old binary keeps running"
+                    "{path} was replaced, but the new binary does not work; the old binary keeps running. Run \
+                     `{path} --version` to see why, and reinstall cnm"
                 ));
             }
             refused = state;

@@ -205,7 +205,10 @@ fn open(path: &str) -> Result<File, KernelError> {
         && error.kind() == io::ErrorKind::ReadOnlyFilesystem
         && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&other))
     {
-        eprintln!("warning: /run is read-only; the lock is {other}, which plugins that can write to /run do not see");
+        eprintln!(
+            "warning: /run is read-only; the lock is {other}, which plugins that can write to /run do not see; make \
+             /run writable for the runtime, so that all plugins share one lock"
+        );
         return Ok(file);
     }
     opened.map_err(|error| KernelError::io(format!("open {path}"), &error))
@@ -239,8 +242,11 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
         Lock::File(_) => holder(file),
         Lock::Byte(..) => None,
     };
-    let text =
-        format!("{} has had the lock for {} seconds", holder.as_deref().unwrap_or("another process"), limit.as_secs());
+    let text = format!(
+        "{} has had the lock for {} seconds; try again, and end that process if it hangs",
+        holder.as_deref().unwrap_or("another process"),
+        limit.as_secs()
+    );
     Err(io::Error::new(io::ErrorKind::TimedOut, text))
 }
 

@@ -144,9 +144,14 @@ impl RunningProcess {
         self.signal(signal)?;
         let mut polled = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
         match poll(&mut polled, PollTimeout::from(END_TIMEOUT_MS))? {
-            0 => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("process {} did not exit after {signal}", self.id)))
-            }
+            0 => Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!(
+                    "process {} did not exit after {signal}; check its state with `ps`, and try again once it \
+                     has exited",
+                    self.id
+                ),
+            )),
             _ => Ok(()),
         }
     }

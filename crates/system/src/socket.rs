@@ -67,7 +67,11 @@ pub fn listen(path: &Path, replace: Replace) -> io::Result<UnixListener> {
         Replace::Always => file::remove(path)?,
         Replace::IfStale => match UnixStream::connect(path) {
             Ok(_) => {
-                let message = format!("another process is already listening on {}", path.display());
+                let message = format!(
+                    "another process is already listening on {}; `ss -xlp` names it: stop it, or use another \
+                     socket path",
+                    path.display()
+                );
                 return Err(io::Error::new(ErrorKind::AddrInUse, message));
             }
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => file::remove(path)?,
