@@ -110,7 +110,10 @@ impl WireGuard {
         let family = |message: &Message<'_>| message.attributes(HEADER).find(CTRL_ATTR_FAMILY_ID).map(read_u16);
         match socket.ask(&batch, family).map_err(failed)? {
             Ok(Some(family)) => Ok(Self { socket, family }),
-            Ok(None) => Err(KernelError::other(WHAT, "the reply has no netlink family ID")),
+            Ok(None) => Err(KernelError::other(
+                WHAT,
+                "the reply has no netlink family ID; report this as a bug, with the kernel's version",
+            )),
             Err(refusal) => Err(refused(WHAT, refusal)),
         }
     }
