@@ -4,11 +4,26 @@ use std::net::IpAddr;
 
 use cnm_runtime_tests::Docker;
 use cnm_tests::cluster::{Agents, Cluster, Family, Plan};
-use cnm_tests::{Host, Root, Running, Sandbox};
+use cnm_tests::{Host, Root, Running, Sandbox, eventually};
 
 use super::{CREATE, DNS, address, assert_finds, assert_reaches};
 use crate::assert_answers;
 use crate::overlay::start_agent;
+
+/// Checks that the second host inherits `encrypted` from a network that has never had a container.
+fn assert_options_are_inherited(first: &Docker<&Host>, second: &Docker<&Host>) {
+    let create = CREATE.replace("10.94", "10.97").replace("shop", "secret");
+    first.command(&format!("{create} -o encrypted"));
+    eventually("the second host knows the network", || match second.cnm("ls") {
+        networks if networks.contains("secret") => Ok(()),
+        networks => Err(networks),
+    });
+    second.command(&create);
+    assert_eq!(second.cnm("inspect --format {{.Options.encrypted}} secret").trim(), "true");
+    for docker in [first, second] {
+        docker.command("network rm secret");
+    }
+}
 
 #[test]
 fn the_same_command_on_each_host_creates_one_network() {
@@ -22,6 +37,8 @@ fn the_same_command_on_each_host_creates_one_network() {
         agents.push(start_agent(docker));
         docker.command(CREATE);
     }
+    assert_options_are_inherited(&hosts[0].1, &hosts[1].1);
+
     let run = |(name, docker): &(String, Docker<&Host>)| {
         // The gateway address of the container's own host works as DNS server, too, and so does another host's gateway.
         let server = match name.as_str() {
