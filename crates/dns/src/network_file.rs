@@ -190,7 +190,8 @@ impl NetworkFile {
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
         let tag = owner.tag().endpoint;
         let has_address = |line: &str| {
-            line.split(' ').nth(1).and_then(|ip| ip.parse().ok()).is_some_and(|ip| addresses.contains(&ip))
+            let address_fields = line.split(' ').skip(1).take(2);
+            address_fields.filter_map(|ip| ip.parse().ok()).any(|ip| addresses.contains(&ip))
         };
         self.local.retain(|line| tag_of(line) != tag && !(tag_of(line) == FOREIGN && has_address(line)));
     }
@@ -288,6 +289,18 @@ mod tests {
             addresses: vec!["10.1.2.2".parse().unwrap()],
             names,
         }
+    }
+
+    #[test]
+    fn del_removes_the_entries_of_dnsmasq_for_both_families() {
+        let mut file = NetworkFile::default();
+        file.add_foreign("10.1.0.2 db");
+        file.add_foreign("fd00::2 db");
+        let DnsEntry { owner, addresses, .. } = entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]);
+        file.remove(&owner, &addresses[..1]);
+        assert!(!file.is_unused());
+        file.remove(&owner, &addresses[1..]);
+        assert!(file.is_unused());
     }
 
     #[test]
