@@ -75,8 +75,8 @@ fn overlay_without_file(runtime: &Runtime, argument: &str) -> Option<String> {
 }
 
 fn remove_one(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
-    // Docker may have removed the network while it could not reach cnm's network driver `cnm-overlay`. Then only cnm's
-    // stale state remains.
+    // If Docker removed the network while cnm's driver `cnm-overlay` was unreachable, the driver has missed the
+    // removal. Delete the state that the driver still has for the network.
     if network.metadata.origin == Origin::Docker && docker_driver::is_forgotten(network) {
         let _lock = runtime.lock_configurations()?;
         return docker_driver::remove_forgotten(runtime, network);
@@ -245,7 +245,7 @@ fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkC
 fn pretty(network: &NetworkConfig, endpoints: Option<Vec<&Attachment>>, style: Style) -> String {
     let plugins: Vec<&str> = network.plugins.iter().map(|plugin| plugin.name.as_str()).collect();
     let version = if network.version.is_empty() { "0.1.0" } else { &network.version };
-    // `is_built_in` is also true for an overlay of other hosts, because that overlay has no file here either.
+    // `is_built_in` tests for a missing file, so it is also true for an overlay that exists only on other hosts.
     let file = match network.is_built_in() {
         true if is_remote_overlay(network) => "(on other hosts)".into(),
         true => "(built in)".into(),

@@ -49,7 +49,7 @@ struct Record {
     files: BTreeSet<PathBuf>,
     /// The directories that did not exist before the installation.
     directories: BTreeSet<PathBuf>,
-    /// The units that an installation has yet to enable.
+    /// The systemd units that `cnm install` still has to enable.
     #[serde(rename = "pendingUnits", skip_serializing_if = "BTreeSet::is_empty")]
     pending_units: BTreeSet<String>,
 }
@@ -117,8 +117,8 @@ impl Installation {
         }
     }
 
-    /// Returns the units that still have to be enabled. They are saved, so that repeating an interrupted installation
-    /// enables them.
+    /// Returns the systemd units that still have to be enabled. The list is saved in `installed.json`, so that the next
+    /// `cnm install` can finish an interrupted installation.
     pub(crate) const fn pending_units(&mut self) -> &mut BTreeSet<String> {
         &mut self.record.pending_units
     }
@@ -238,8 +238,8 @@ impl Item<'_> {
             Self::Plugins { source, directory, names } => {
                 names.iter().try_for_each(|name| transaction.stage(&directory.join(name), Content::Binary(source)))
             }
-            // COMPAT(0.3.0): use hard links, because that release's `install` and `uninstall` take symlinks for another
-            // project's files.
+            // COMPAT(0.3.0): use hard links, not symlinks. `cnm install` and `cnm uninstall` of 0.3.0 would mistake a
+            // symlink for a file that another project has installed.
             Self::Drivers { source, directory, names } => names
                 .iter()
                 .try_for_each(|name| transaction.stage(&directory.join(name), Content::SharedBinary(source))),

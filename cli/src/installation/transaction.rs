@@ -21,17 +21,18 @@ const EARLIER_STAGING: [&str; 2] = [".cnm-new", ".cnm-link"];
 /// The content of a file to install.
 #[derive(Clone, Copy)]
 pub(super) enum Content<'a> {
-    /// A copy of this binary.
+    /// A copy of the binary at the given path.
     Binary(&'a Path),
-    /// A copy of this binary. All such copies on one file system are hard links to a single file.
+    /// A copy of the binary at the given path. If the binary is installed under several names on one file system, the
+    /// names are hard links to one copy.
     SharedBinary(&'a Path),
     /// A text file with this content.
     Text(&'a str),
-    /// A hard link to this file.
+    /// A hard link to the file at the given path.
     Link(&'a Path),
 }
 
-/// A file that is ready to be renamed.
+/// A file that was written to the temporary path `new`, and waits to be renamed to its destination `path`.
 struct Staged {
     path: PathBuf,
     new: PathBuf,
@@ -39,18 +40,19 @@ struct Staged {
     old: Option<PathBuf>,
 }
 
-/// The files that are being replaced.
+/// Installs a group of files: either all of them, or none.
 pub(super) struct Transaction {
-    /// The modification time of all written files. A plugin recognises copies of its own binary by their size and this
-    /// time.
+    /// The modification time that all written files get. A plugin compares size and modification time to detect that
+    /// its IPAM plugin is the same binary, which it can call in-process.
     time: SystemTime,
     staged: Vec<Staged>,
     /// How many of the `staged` files have been renamed to their destinations.
     committed: usize,
-    /// The directories that have a staging directory.
+    /// The destination directories in which the temporary subdirectory `.cnm-install` was created.
     directories: BTreeSet<PathBuf>,
     created_directories: Vec<PathBuf>,
-    /// The last staged copy of each [`Content::SharedBinary`], by its source.
+    /// Maps the source path of each [`Content::SharedBinary`] to its latest copy, to which further names are
+    /// hard-linked.
     shared_copies: BTreeMap<PathBuf, PathBuf>,
 }
 

@@ -48,8 +48,8 @@ impl Format {
         };
         // Expand `\t` and `\n`, which a shell passes literally inside single quotes.
         let text = if text == "json" { "{{json .}}".into() } else { text.replace("\\t", "\t").replace("\\n", "\n") };
-        // The template engine needs the keyword `call` to invoke a function that is stored in a field. The last
-        // replacement turns `$call .Label`, which results from `$.Label`, into `call $.Label`.
+        // Rewrite `.Label "KEY"` to `call .Label "KEY"`, and `$.Label "KEY"` to `call $.Label "KEY"`. The template
+        // engine needs the keyword `call` to invoke a function that is stored in a field.
         let text = text
             .replace(".Label \"", "call .Label \"")
             .replace(".Label `", "call .Label `")
@@ -100,8 +100,10 @@ impl Format {
     }
 }
 
-/// Returns the function behind `{{.Label "KEY"}}`, which looks up a label. In a table's heading row, `labels` is a
-/// string, and the function returns the key's last part, as in Docker.
+/// Returns the template function for `{{.Label "KEY"}}`, which looks up KEY in the map `labels`.
+///
+/// For a table's heading row, `labels` is not a map. The function then returns a heading as Docker does:
+/// `com.example.team` becomes `team`.
 fn label_function(labels: GoValue) -> GoValue {
     GoValue::Function(Arc::new(move |arguments| {
         let key = argument(arguments, 0).to_string();
@@ -145,7 +147,8 @@ fn functions(template: Template) -> Template {
         .func("title", text(title))
         .func("timeRFC3339", text(time::rfc3339))
         .func("timeUnix", |arguments| {
-            // In a table's heading row, the argument is the heading instead of a time, and is returned unchanged.
+            // The template also renders a table's heading row. There, the argument is a column title instead of a time,
+            // so return it unchanged.
             let created = argument(arguments, 0);
             let is_time = time::format(&created.to_string(), "").is_some();
             Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
