@@ -20,8 +20,8 @@ use crate::sandbox_file::SandboxFile;
 
 /// The directory with all files of this crate.
 const ROOT: &str = "/run/cnm-dns";
-/// The file name suffix that marks an internal network. If all networks of a container are internal, the host does not
-/// forward its queries.
+/// The file name suffix that marks an internal network. If a container is only in internal networks, the host does not
+/// forward the container's DNS queries to upstream servers.
 const INTERNAL: &str = "%int";
 /// COMPAT(0.1.0-beta): the PID file that aardvark-dns, the DNS server of that release, writes to the directory of the
 /// network files.
@@ -103,19 +103,21 @@ impl Directory {
         self.root.join("domains")
     }
 
-    /// Returns the directory that lists the containers on other hosts, as `OVERLAY/HOST` files.
+    /// Returns the directory with the DNS entries of containers on other hosts. It has one subdirectory per overlay
+    /// network, with one file per host.
     pub(crate) fn hosts(&self) -> PathBuf {
         self.root.join("hosts")
     }
 
-    /// Returns the directory with a network's containers on other hosts. `name` is the file name of the network.
+    /// Returns the directory with the DNS entries of one network's containers on other hosts. `name` is the network's
+    /// name, as `file_name` converts it.
     #[must_use]
     pub fn hosts_of(&self, name: &str) -> PathBuf {
         self.hosts().join(name)
     }
 
-    /// Returns the two possible paths of a network's file: first for a regular network, then for an internal network.
-    /// `name` is the file name of the network.
+    /// Returns the two possible paths of a network's DNS file: `NAME` for a regular network, and `NAME%int` for an
+    /// internal network.
     #[must_use]
     pub fn network_paths(&self, name: &str) -> [PathBuf; 2] {
         [self.networks().join(name), self.networks().join(name.to_owned() + INTERNAL)]
@@ -128,7 +130,8 @@ impl Directory {
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
-    /// Returns the names of all sandbox files. Each name is a tag: the hashes that identify an attachment.
+    /// Lists the file names in `sandboxes/`. Each attachment that uses the resolver has one file, whose name consists
+    /// of hashes of the network name, container id and interface name.
     pub fn list_sandboxes(&self) -> Result<Vec<String>, KernelError> {
         list(&self.sandboxes())
     }
@@ -149,7 +152,7 @@ impl Directory {
         replace(&self.sandboxes().join(tag), &self.temporary(), &file.to_string())
     }
 
-    /// Deletes the file of an attachment's sandbox.
+    /// Deletes the file from which the resolver learns an attachment's network namespace. `tag` is the file's name.
     pub fn remove_sandbox(&self, tag: &str) -> Result<(), KernelError> {
         remove(&self.sandboxes().join(tag))
     }
@@ -248,7 +251,8 @@ impl Directory {
         if text.is_empty() {
             return remove(&path);
         }
-        // `overlay-agent` writes without the DNS lock, so it must not share the plugins' temporary file.
+        // Use a separate temporary file. `overlay-agent` calls this function without the DNS lock, so a plugin may be
+        // writing to `self.temporary()` at the same time.
         replace(&path, &self.root.join("new-host"), text)
     }
 

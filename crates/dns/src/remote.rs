@@ -65,9 +65,9 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): aardvark-dns needs a copy of the remote entries in the network's file. That copy remains
-        // after aardvark-dns has exited, so also refresh it after a removal. Otherwise the removed container's name
-        // would still resolve.
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's main file, so remote
+        // entries are copied there. The copies outlive aardvark-dns. So update that file after every removal (`old`),
+        // or a removed container's name would still resolve.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }
@@ -95,7 +95,8 @@ fn text_of(lines: &HostEntries) -> String {
     lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
 }
 
-/// Returns the key and the names of a remote container's line, or `None` if the entry is invalid.
+/// Formats a remote container's DNS entry as two strings: its id and addresses, and its names. Returns `None` if the
+/// entry is invalid.
 fn line_of(entry: &RemoteEntry) -> Option<(String, String)> {
     key_and_names(&entry.line()?)
 }

@@ -29,10 +29,12 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
     Ok(ask(directory, "update")?.is_some())
 }
 
-/// Whether the DNS server of an earlier release listens on the gateways. All containers of 0.1.0-beta, and the Docker
-/// containers of 0.1.0, send their queries only to a gateway.
+/// Whether the DNS server of cnm 0.1.0-beta or 0.1.0 still listens on the networks' gateway addresses.
 ///
-/// `response` is the resolver's response to `check` without an argument. `unknown request` shows that 0.1.0 is running.
+/// All containers of 0.1.0-beta, and the Docker containers of 0.1.0, send their queries only to these addresses.
+///
+/// `response` is the running resolver's response to the control request `check` without an argument. The resolver of
+/// 0.1.0 responds with `unknown request`.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
@@ -54,8 +56,11 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
-/// Copies a network's remote containers into the network's file while aardvark-dns is running, because it reads only
-/// that file. Otherwise removes such copies, which 0.1.0-beta's `overlay-agent` also wrote.
+/// Copies the DNS entries of containers on other hosts into the network's main file. aardvark-dns, the DNS server of
+/// cnm 0.1.0-beta, reads only that file.
+///
+/// If aardvark-dns is not running, removes all remote entries from the file instead, including the entries that the
+/// `overlay-agent` of 0.1.0-beta wrote.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();
