@@ -247,11 +247,13 @@ impl Directory {
         // Istio can write a copy of the pod network's file, with its own plugin appended.
         let is_extended_copy = earlier.plugins.len() > network.plugins.len()
             && json!(earlier.main_plugin().conf) == json!(network.main_plugin().conf);
-        // With `--override-network-name`, the file of Multus has the name of the network to which it delegates.
+        // With `--override-network-name`, Multus generates a file with the same network name as the file that it wraps.
+        // Keep the wrapped network, and ignore Multus's file.
         match (earlier.has_plugin(PluginKind::Multus), network.has_plugin(PluginKind::Multus)) {
             (true, false) => *earlier = network,
             (false, true) => {}
-            // Keep the original, so that `cnm network rm` does not delete Istio's file.
+            // `earlier` is Istio's copy of `network`. Use the original instead, so that `cnm network rm` does not
+            // delete Istio's file.
             _ if is_extended_copy => *earlier = network,
             _ => {
                 self.invalid_files.push((network.file, format!("an earlier file defines the network {}", network.name)))
@@ -319,9 +321,9 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     for text in BUILT_IN {
         let network = NetworkConfig::from_saved(text.as_bytes(), directory)?;
         if content.networks.iter().all(|other| other.name != network.name) {
-            // The built-in `bridge` comes from an example file. Its `disableGC` protects a copy in `/etc/cni/net.d`
-            // from CRI-O's GC, which would disconnect other runtimes' containers. CRI-O cannot see a built-in network,
-            // so allow GC.
+            // Allow GC, although the built-in `bridge.conflist` sets `disableGC`. That key is for users who copy the
+            // file to `/etc/cni/net.d`, where CRI-O's GC would disconnect other runtimes' containers. CRI-O never sees
+            // a built-in network.
             content.networks.push(NetworkConfig { disable_gc: false, ..network });
         }
     }
@@ -358,7 +360,8 @@ fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
         .collect()
 }
 
-/// Returns the configuration with all `plugins` inlined, so that DEL does not need the network's subdirectory.
+/// Returns a self-contained copy of a `.conflist` that lists all `plugins`, including plugins that came from separate
+/// files. DEL can then run without these files.
 fn with_all_plugins(document: &Json, plugins: &[Plugin]) -> Vec<u8> {
     let mut document = document.clone();
     document.set("loadOnlyInlinedPlugins", true.into());

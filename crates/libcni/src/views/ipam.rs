@@ -125,7 +125,7 @@ impl<'a> IpamConf<'a> {
         self.0.list("addresses").unwrap_or_default().iter().filter_map(read_static_address).collect()
     }
 
-    /// Returns a copy of the object whose list `ranges` has only the range sets of one subnet.
+    /// Returns a copy of this `ipam` object, in which `ranges` keeps only the entries for `subnet`.
     pub fn with_only_subnet(&self, subnet: IpNet) -> Result<Json, Error> {
         let mut sets = Vec::new();
         for set in self.0.list("ranges")? {
