@@ -26,8 +26,8 @@ impl Scope {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),
-            // Keep only the published ports. The link and its addresses are essential, too, but CHECK compares them
-            // directly with prevResult.
+            // Keep only the published ports. This scope also covers the container's link and addresses, but CHECK takes
+            // them from prevResult, not from `resources`.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
     }
@@ -53,9 +53,9 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // Container DNS and the routing mesh have nftables tables in the sandbox, but count as host resources, so that
-        // a host-only repair restores the tables. A container does not delete them on purpose, only as a side effect of
-        // `nft flush ruleset`.
+        // These resources have nftables tables in the sandbox. Return false anyway, so that a repair with `Scope::Host`
+        // restores the tables. That scope respects a container's deliberate changes, but a container deletes these
+        // tables only by accident, with `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

@@ -29,9 +29,10 @@ pub(crate) const fn is_moved(link: &LinkSpec) -> bool {
 /// How often ADD tries to create the endpoint's link. A concurrent GC may delete the bridge before it has a port.
 const TRIES: usize = 3;
 
-/// Creates what is missing of the network, and the endpoint's link. Returns the index of the link if it is on the host.
+/// Creates the network's missing shared objects, such as the bridge, and then the container's `link`. Returns the index
+/// of `link` if it is on the host.
 ///
-/// One message creates both ends of the link, or fails because a name is taken. Then nothing was changed.
+/// A veth pair is created atomically: if one of its names is taken, neither end is created.
 pub(crate) fn create(
     kernel: &mut dyn LockableKernel,
     state: &mut CallState,
@@ -43,9 +44,9 @@ pub(crate) fn create(
         return moved::take(kernel, owner, from).map(|()| None);
     }
 
-    // Take the host lock where a concurrent DEL or GC could delete what this ADD has just created:
-    // - `UntilLastEndpoint`: the network's links look unused until the endpoint's link exists.
-    // - `InSandboxes`: the endpoint's link looks stale until it has its alias.
+    // In two cases, a concurrent DEL or GC could delete what this ADD has just created, so take the host lock:
+    // - `UntilLastEndpoint`: a shared link, such as a VLAN parent, looks unused until the container's link exists.
+    // - `InSandboxes`: the container's link looks stale until ADD has written the owner into the link's alias.
     let needs_lock = network.lifetime == LinkLifetime::UntilLastEndpoint
         || matches!(network.endpoint_links, EndpointLinks::InSandboxes { .. });
     if !needs_lock {
@@ -115,7 +116,8 @@ fn remember(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
         return session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac, mtu, ..Link::default() });
     };
 
-    // Without a configured MTU, cache 0. ADD fills in the kernel's default when the port has come up.
+    // Cache both ends of the veth pair. If no MTU is configured, 0 stands for "unknown": ADD reads the real MTU later,
+    // when the host's end has come up.
     let mtu = spec.mtu.unwrap_or_default();
     session.add_created(spec.netns, Link { index, name: spec.name.clone(), mac: spec.mac, mtu, ..Link::default() });
     let link = Link { index: peer_index, name: peer.name.clone(), mac: peer.mac, mtu, ..Link::default() };

@@ -29,8 +29,8 @@ impl<'a, D> Verbs<'a, D> {
         Self { driver, ipam, request: None, scope: Scope::All }
     }
 
-    /// Passes the CNI request, which decides, for example, whether this network's default route may override another
-    /// network's ([`model::configuration::may_replace_gateway`]).
+    /// Sets the CNI request. It is needed, for example, to decide whether this network's default route may override
+    /// another network's ([`model::configuration::may_replace_gateway`]).
     ///
     /// Without a request, the container keeps using the default route of its first network.
     #[must_use]

@@ -23,7 +23,8 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Keep hairpin mode on even if `flags` lacks it: an overlay's ADD enables the mode without a configuration key.
+    // Never turn hairpin mode off. `vxlan-overlay` enables it by default during ADD, but does not include that default
+    // in `flags` for later commands.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());
@@ -34,8 +35,9 @@ pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) ->
 
 pub(crate) fn check(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Tolerate two flags that are on although `flags` lacks them: a later plugin of the chain may have isolated the
-    // port, and an overlay's ADD enables hairpin mode by default.
+    // Two flags may be on even if `flags` does not ask for them:
+    // - `isolated`: a later plugin in the network's list may have set it.
+    // - `hairpin`: `vxlan-overlay` enables it by default during ADD, but does not require it during CHECK.
     let actual =
         PortFlags { isolated: actual.isolated && flags.isolated, hairpin: actual.hairpin && flags.hairpin, ..actual };
     if actual == flags {

@@ -38,9 +38,10 @@ pub(crate) fn ensure(
 
 /// Checks that a bridge port has the given VLANs.
 ///
-/// An additional VLAN breaks the separation of networks, so it is an error unless `keep_default` is set. Ports without
-/// an alias are exempt: cnm sets an alias on its ports, so these come from the reference plugin, whose older versions
-/// (1.1.1) always keep the default VLAN.
+/// An additional VLAN breaks the separation of networks, so it is an error, except in two cases:
+/// - `keep_default` is set.
+/// - The reference plugin created the port. Its older versions (1.1.1) always keep the default VLAN. Such a port lacks
+///   the link alias that cnm sets.
 pub(crate) fn check(
     session: &mut Session<'_>,
     link: &str,

@@ -21,7 +21,8 @@ pub(super) const TABLE_MAIN: u32 = 254;
 /// Tables of the kernel: `default`, `main` and `local`.
 pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 
-/// Creates the rules, and moves the routes of the link to their tables.
+/// Adds a rule `from ADDRESS lookup TABLE` for each address of the link, and moves the link's routes from `main` to
+/// these tables.
 ///
 /// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
 pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {
@@ -67,8 +68,10 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
     }
 }
 
-/// Returns the routing table that a source address already has. This is the table of its rule, or, after a failed ADD,
-/// a table that has its routes but no rule. `chosen` are the tables of other addresses.
+/// Finds the routing table that an earlier ADD has assigned to a source address.
+///
+/// Normally the address's `ip rule` names the table. A failed ADD may have left a table with the address's routes, but
+/// no rule. The search for such a table skips `chosen`, the tables of other addresses.
 fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u32]) -> Option<u32> {
     if let Some(rule) = rules.iter().find(|rule| rule.source == source.address.addr()) {
         return Some(rule.table);
@@ -115,10 +118,11 @@ fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
     }
 }
 
-/// Returns the routes to copy from `main` into a source address's table:
+/// Returns the routes to copy from `main` into the routing table for the address `source`:
 ///
-/// - Routes whose gateway, or else preferred source, is in the address's subnet.
-/// - Routes with neither, unless they lead to the subnet of another of the link's addresses.
+/// - A route with a gateway is copied if the gateway is in `source`'s subnet.
+/// - A route with only a preferred source (`src`) is copied if `src` is in that subnet.
+/// - Any other route is copied, unless it leads to a different subnet of the same link.
 fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
     let subnet = source.address;
     let mut copies = Vec::new();

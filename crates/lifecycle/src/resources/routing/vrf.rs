@@ -55,11 +55,12 @@ pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
     routes.into_iter().try_for_each(|route| move_route(session, Route { link: link.index, ..route }, table))
 }
 
-/// Moves a route from the table `main` to the VRF's table. A route of any other table is restored in that same table.
+/// Adds a route again that the link had before it joined the VRF. A route from `main` goes into the VRF's `table`. Any
+/// other route keeps its table.
 fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result<(), Error> {
     if route.table.is_none_or(|table| table == TABLE_MAIN) {
-        // Delete the route explicitly: if it is a next hop of an IPv6 multipath route, the kernel has kept it in
-        // `main`.
+        // Joining the VRF normally removes the link's routes from `main`. The kernel keeps the next hops of IPv6
+        // multipath routes, however, so delete them here.
         if route.dst.addr().is_ipv6() && route.gateway.is_some() {
             apply_all(session.kernel, Netns::Sandbox, &[Change::DeleteRoute(route.clone())], &[ESRCH])?;
         }
@@ -77,8 +78,9 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes the VRF if it has the wrong table and the endpoint's link is its only port, which means that an earlier ADD
-/// created it. Returns whether the VRF was deleted.
+/// Deletes the VRF if its routing table differs from the configured table. Returns whether the VRF was deleted.
+///
+/// The container's link must be the VRF's only port, which shows that an earlier ADD for this link created the VRF.
 fn delete_outdated_vrf(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
