@@ -72,13 +72,13 @@ pub enum Origin {
 /// An entry as the kernel lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedEntry {
-    /// Index of the VXLAN device, the port, or the link of a neighbour.
+    /// The ifindex of the link that the entry belongs to.
     pub link: u32,
-    /// The entry.
+    /// The entry's kind and addresses.
     pub entry: Entry,
-    /// `NTF_*`.
+    /// The kernel's `NTF_*` flags of the entry, such as `NTF_EXT_LEARNED`.
     flags: u8,
-    /// `NUD_*`.
+    /// The kernel's `NUD_*` state of the entry, such as `NUD_PERMANENT`.
     state: u16,
 }
 
@@ -132,8 +132,9 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
         // Use the state NOARP for endpoints on other hosts, as the routing daemon FRR does with EVPN.
         Origin::ControlPlane => (NTF_EXT_LEARNED, NUD_NOARP),
     };
-    // NTF_SELF is the forwarding table of the device itself, NTF_MASTER the table of its bridge. For a bridge, NOARP is
-    // a static entry, and PERMANENT is an address of the bridge itself. VXLAN devices also need REACHABLE.
+    // A static forwarding entry needs these flags and states:
+    // - In a VXLAN device's own table (NTF_SELF): NOARP together with REACHABLE.
+    // - In the bridge's table (NTF_MASTER): NOARP. PERMANENT would declare the MAC address to be the bridge's own.
     let (family, state, table, mac, ip) = match entry {
         Entry::Tunnel { mac, vtep } => (AF_BRIDGE, NUD_NOARP | NUD_REACHABLE, NTF_SELF, mac, Some(vtep)),
         Entry::Port { mac } => (AF_BRIDGE, NUD_NOARP, NTF_MASTER, mac, None),

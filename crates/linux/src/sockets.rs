@@ -123,8 +123,8 @@ impl Sockets {
         }
     }
 
-    /// Requests a list of objects (`NLM_F_DUMP`), as [`Netlink::dump_changing`] does. `parse` may return several
-    /// objects for one message. `what` is the text for errors.
+    /// Dumps kernel objects, such as links, and retries if they change during the dump. `parse` may return several
+    /// objects for one message. `what` names the operation in errors.
     pub(crate) fn dump<T: PartialEq, I: IntoIterator<Item = T>>(
         &mut self,
         netns: Netns,
@@ -151,7 +151,8 @@ fn no_sandbox() -> KernelError {
     )
 }
 
-/// Returns the error of a request that the kernel has refused. `what` is its verb and object.
+/// Converts the kernel's refusal of a netlink request to an error. `what` names the operation, such as "list
+/// addresses".
 pub(crate) fn refused(what: String, refusal: Refusal) -> KernelError {
     KernelError::new(what, refusal.errno, refusal.message)
 }
