@@ -9,17 +9,18 @@ use crate::Backend;
 /// use the same key.
 pub const ACCEPT_PUBLISHED_PORTS: &str = "acceptPublishedPorts";
 
-/// Accepts forwarded packets of an attachment that the host's own policy would drop. The ingress policy says which
-/// packets from other networks are dropped nevertheless.
+/// The settings for the rules of the plugin `firewall`. These rules let a container's packets pass a host firewall that
+/// drops forwarded packets by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forwarding {
     /// The attachment's addresses, each with its subnet's prefix length.
     pub addresses: Vec<IpNet>,
     /// Name of the host's interface by which the container's packets enter and leave the host: the bridge.
     pub device: Option<String>,
-    /// Whether all endpoints of the network share rules that accept the network's subnets. This requires that the main
-    /// plugin, such as `bridge`, is cnm's, because its DEL deletes the rules with the last endpoint. If false, the
-    /// attachment has rules for its own addresses.
+    /// Whether the accept rules cover the network's whole subnets, instead of only this container's addresses.
+    ///
+    /// This is possible only if the main plugin, such as `bridge`, is cnm's. That plugin deletes the shared rules when
+    /// the last container leaves.
     pub shared: bool,
     /// Which packets from other bridges of the host are accepted.
     pub ingress: Ingress,
@@ -60,7 +61,7 @@ impl Ingress {
 /// Which firewall accepts the forwarded packets of [`Forwarding`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ForwardingBackend {
-    /// The backend that the host prefers.
+    /// cnm chooses nftables or iptables, depending on the host.
     Auto,
     /// nf_tables, by netlink. It also adds accept rules to chains that iptables has created.
     Nftables,

@@ -61,7 +61,8 @@ pub enum SearchResult {
     Unknown,
 }
 
-/// The kernel during one call of a plugin, with the network namespaces of the host and of at most one sandbox.
+/// Reads and changes the kernel's network configuration, on the host and in at most one container's network namespace
+/// (the sandbox).
 ///
 /// Methods that list objects (*dumps* in netlink) take longer the more objects there are, so ADD avoids them.
 pub trait Kernel {
@@ -102,22 +103,22 @@ pub trait Kernel {
     /// Lists the ports of the master with this index, or all links if `master` is 0.
     fn links(&mut self, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError>;
 
-    /// Lists the host's links for which `is_selected` returns true. An implementation that caches all links clones only
-    /// the selected ones.
+    /// Lists the host's links for which `is_selected` returns true. An implementation with a link cache can override
+    /// this method to avoid cloning all links.
     fn select_links(&mut self, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
         Ok(self.links(Netns::Host, 0)?.into_iter().filter(is_selected).collect())
     }
 
-    /// Returns whether a link of the host has the group `group`: a port of the master with this index, or any link if
-    /// `master` is 0.
+    /// Returns whether any host link is in the link group `group` (`IFLA_GROUP`). Unless `master` is 0, only the ports
+    /// of the bridge or VRF with that index count.
     ///
     /// Every DEL calls this, so implementations should stop listing at the first such link.
     fn has_link_of_group(&mut self, master: u32, group: u32) -> Result<bool, KernelError> {
         Ok(self.links(Netns::Host, master)?.iter().any(|link| link.group == group))
     }
 
-    /// Searches the links of `kind` (`IFLA_INFO_KIND`; `None` is all kinds) in other namespaces for the first one that
-    /// is `wanted`.
+    /// Searches other network namespaces for a link for which `wanted` returns true. `kind` limits the search to one
+    /// link type, such as `macvlan`.
     ///
     /// It searches all namespaces for which the host's kernel has an id. [`Kernel::create`] gives a namespace its id
     /// when it creates a link there.
@@ -208,9 +209,10 @@ pub trait Kernel {
     /// `ENOENT` (2) if the kernel does not have the sysctl. Another error if the kernel refuses the value.
     fn set_sysctl(&mut self, netns: Netns, key: &str, value: &str) -> Result<(), KernelError>;
 
-    /// Creates the sandbox's NAT rules for an overlay's routing mesh. Other hosts forward connections to stand-in
-    /// (ingress) addresses, and the rules redirect them to the container's own addresses. Deletes the rules if `target`
-    /// has no addresses.
+    /// Creates NAT rules in the sandbox for ports that all hosts of an overlay publish (routing mesh).
+    ///
+    /// Other hosts forward such connections to an alias address of the container. The rules translate the alias to the
+    /// container's real address. If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
     /// Returns whether the sandbox has all the routing mesh's NAT rules that [`Kernel::set_ingress_target`] creates.
@@ -229,10 +231,10 @@ pub trait Kernel {
     fn dns_server(&mut self) -> Result<&mut dyn DnsServer, KernelError>;
 }
 
-/// A [`Kernel`] that can also take the host lock, which this process does not hold yet.
+/// A [`Kernel`] that can also take the host lock (`/run/cnm.lock`).
 ///
-/// The host lock protects objects that endpoints share from concurrent calls of plugins. Code that runs under the lock
-/// gets a [`Kernel`], which has no method to take the lock again. So a process cannot deadlock with itself.
+/// The lock keeps concurrent plugin calls from interfering with each other at shared objects, such as a bridge. Code
+/// that runs under the lock gets a plain [`Kernel`], so it cannot deadlock by taking the lock again.
 pub trait LockableKernel: Kernel {
     /// Takes the host lock; [`HostLock`] calls this.
     ///
@@ -253,7 +255,7 @@ pub enum LockMode {
     Exclusive,
 }
 
-/// A guard that holds the host lock. Dropping the guard releases the lock.
+/// A guard that holds the host-wide lock `/run/cnm.lock` until the guard is dropped.
 pub struct HostLock<'k>(&'k mut dyn LockableKernel);
 
 impl<'k> HostLock<'k> {

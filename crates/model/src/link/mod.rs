@@ -172,8 +172,11 @@ pub struct Link {
 }
 
 impl Link {
-    /// Returns the index of the actual parent that a new macvlan or ipvlan gets if it is created on this link. The
-    /// kernel does not stack links of the same kind: if this link is of `kind`, the new link gets this link's parent.
+    /// Returns the ifindex that the kernel records as the parent when a macvlan or ipvlan (`kind`) is created on this
+    /// link.
+    ///
+    /// That is usually this link. But a macvlan on top of a macvlan gets the lower macvlan's parent, and ipvlans behave
+    /// alike.
     #[must_use]
     pub fn parent_for(&self, kind: &LinkKind) -> u32 {
         if self.is_a(kind) { self.parent } else { self.index }
@@ -200,7 +203,7 @@ impl Link {
     }
 }
 
-/// The name or the index of a link in a request.
+/// Identifies a link by its name or by its ifindex.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LinkName {
     /// The link with this ifindex.
