@@ -105,8 +105,9 @@ impl GatewayRedirection {
         }
         self.installed = Some(wanted);
 
-        // Closing the socket is slow if it has deleted something. That may be the case if the table was replaced
-        // (`changes` is `None`), or if `changes` has deletions, which always come first.
+        // Closing an nf_tables socket is slow after a deletion, so use another thread in these cases:
+        // - `changes` is `None`: the whole table was replaced.
+        // - `changes` deletes elements. Deletions come first in the list, so testing the first step is enough.
         if changes.is_none_or(|steps| matches!(steps.first(), Some(Step::DeleteElement(_)))) {
             close_in_background(nft);
         }
@@ -148,7 +149,8 @@ impl GatewayRedirection {
     }
 }
 
-/// Closes a socket in another thread. After a deletion, closing takes 10 to 20 ms, which must not delay DNS queries.
+/// Closes an nf_tables socket in another thread. After rules or elements were deleted, close(2) blocks for 10 to 20 ms,
+/// which would delay DNS queries.
 fn close_in_background(nft: Nft) {
     std::thread::spawn(move || drop(nft));
 }
@@ -275,8 +277,9 @@ fn select_server(port: u16) -> Vec<Rule> {
         let of_container = Rule::default().family(family).lookup(&addresses, of_family(&CONTAINERS, family));
         rules.push(of_container.verdict(to_resolver.clone()).comment("a container of the network"));
     }
-    // Test whether any socket listens on port 53. `socket transparent` matches only if a socket would get the packet,
-    // so the rules for its two values cover all sockets.
+    // Leave the query alone if another DNS server listens on port 53. The expression `socket transparent` serves as the
+    // test, because it matches only if a socket would receive the packet. The flag's value is irrelevant, so add one
+    // rule for 0 and one for 1.
     for is_transparent in [0, 1] {
         let socket = [
             Expression::SocketTransparent,
@@ -288,7 +291,8 @@ fn select_server(port: u16) -> Vec<Rule> {
     rules
 }
 
-/// Returns the first rule of a base chain: a shortcut that accepts all packets that have none of the `ports`.
+/// Returns a rule that accepts a packet if its port (`selector`) is not in `ports`. At the start of a chain, the rule
+/// lets traffic other than DNS skip the remaining rules.
 fn accept_others(selector: Selector, ports: &[u16]) -> Rule {
     let rule = ports.iter().fold(Rule::default(), |rule, port| rule.differs(selector, port.to_be_bytes()));
     rule.verdict(Verdict::Accept).comment("no DNS")

@@ -26,7 +26,8 @@ use crate::nftables::{Required, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::wire::{Nft, Reply, cache};
 
-/// The firewall of the network namespace in which it is first used.
+/// Installs, checks and deletes cnm's firewall rules on the host. It works in the network namespace in which the
+/// calling thread is at the first use.
 #[derive(Debug)]
 pub struct HostFirewall {
     /// The socket for nf_tables, opened on first use.
@@ -42,13 +43,14 @@ pub struct HostFirewall {
     /// The subnets and interfaces that the last `install` needs in firewalld's zones. `add_to_zones` adds them after
     /// the host lock is released, because firewalld can be slow.
     pub(crate) planned_members: Vec<ZoneMembers>,
-    /// Whether `compare` has found differences. If so, `install` also checks the rules that a normal ADD skips for
-    /// speed.
+    /// Whether `compare` has found missing or changed firewall rules. The following `install` then also runs the slow
+    /// checks that a normal ADD skips.
     pub(crate) has_differences: bool,
-    /// Whether rules may have been loaded from a saved ruleset. See [`model::Firewall::has_met_loaded_rules`].
+    /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
+    /// deleted containers.
     pub(crate) has_met_loaded_rules: bool,
-    /// Whether `install` has given a network or endpoint a chain that it did not use before. The network's
-    /// configuration may then have changed, so `install` searches for chains of the earlier configuration.
+    /// Whether `install` has registered a network or endpoint as a new user of a chain. This can mean that the
+    /// network's configuration has changed, so `install` then searches for stale chains.
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the network's existing rules were created with another value of
     /// `acceptPublishedPorts`.
@@ -113,8 +115,8 @@ impl HostFirewall {
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
             *versions = view.replies;
-            // The remaining replies are for cnm's NAT chains. If such a chain exists, the kernel has the required
-            // modules, and the slow test in `check_backend` is unnecessary.
+            // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. An existing chain proves that the
+            // kernel has the required modules, so `check_backend` can skip its slow test.
             let nat_chains = versions.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
@@ -130,9 +132,10 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&versions) {
             if table == INET {
-                // Upgrade cnm's rules in other programs' firewalls first. If this process is killed, the table is then
-                // still outdated, so the next call repeats both upgrades. Ignore errors: they would fail the DEL of
-                // every network, and CHECK reports rules that stay outdated.
+                // Upgrade cnm's accept rules in other programs' firewalls before `table`. Only an outdated `table`
+                // triggers this step, so the reverse order would lose the step if the process were killed.
+                //
+                // Ignore errors, which would otherwise fail every DEL. CHECK reports rules that stay outdated.
                 let _ = upgrade_accepts(nft);
             }
             upgrade::upgrade(nft, table)?;
@@ -160,7 +163,7 @@ impl HostFirewall {
     /// rules in other programs' firewalls.
     pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         let mut required = Required::of(owner, intents);
-        // The rule that drops router advertisements is optional, so it must not make a kernel without nf_tables fail.
+        // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
         }
@@ -207,8 +210,9 @@ impl HostFirewall {
         self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
-        // Existing nftables chains normally imply that the subnet has its rules in iptables-legacy, too. But `nft -f`
-        // restores only the nftables part, so a subnet with restored chains counts as new.
+        // Decide whether the subnet may still lack its accept rules in iptables-legacy. That is the case if its
+        // nftables chains were just created. It is also the case if `nft -f` has restored these chains
+        // (`had_loaded_owners`), because `nft` does not restore iptables-legacy.
         let is_new = installed.has_new_chains || installed.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
@@ -239,8 +243,8 @@ impl HostFirewall {
         ruleset::find_conflicts(self.required_nft()?, &required, owner, intents)
     }
 
-    /// Adds the subnets that iptables masquerades to cnm's forward filter, which drops invalid packets and clamps the
-    /// MSS. Does nothing if the kernel does not support the filter.
+    /// Installs the nftables rules that drop invalid packets and clamp the TCP MSS, for subnets that the iptables
+    /// backend masquerades. Does nothing if the kernel does not support these rules.
     pub(crate) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
         let required = Required::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
@@ -254,15 +258,17 @@ impl HostFirewall {
         self.note(installed);
     }
 
-    /// Remembers two signs that stale chains may exist: `ruleset::install` has given a network or endpoint a chain that
-    /// it did not use before, or has found entries from a restored ruleset.
+    /// Remembers whether `ruleset::install` has seen signs of stale chains, for a later cleanup:
+    ///
+    /// - A network or endpoint has started to use another chain, so its configuration may have changed.
+    /// - `nft -f` has restored a saved ruleset, which may have chains of deleted containers.
     pub(crate) const fn note(&mut self, installed: Installed) {
         self.has_new_owners |= installed.has_new_owners;
         self.has_met_loaded_rules |= installed.had_loaded_owners;
     }
 
-    /// Corrects cnm's accept rules in other programs' nftables tables if `compare` has found differences. The
-    /// correction needs a slow dump of all chains, so a normal ADD does it only for a new subnet.
+    /// Repairs cnm's accept rules in other programs' nftables tables. This needs a slow dump of all chains, so it is
+    /// skipped unless `compare` has found missing or changed rules.
     pub(crate) fn restore_in_other_tables(&mut self, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());

@@ -48,7 +48,8 @@ impl HostFirewall {
         }
 
         for publication in publications(intents, Backend::Iptables) {
-            // Fail if another container has the port in nftables, unless `may_wait` lets this container queue for it.
+            // Fail if another container already publishes the host port with nftables. `may_wait` allows the conflict:
+            // this container then takes over the port when the other container is deleted.
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {

@@ -50,12 +50,14 @@ pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>,
 /// A chain's default: its first rule that refuses every packet, or else its policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
-    /// The index at which the chain's explicit rules end and its default (catch-all rule or policy) begins. cnm inserts
-    /// its accept rules at this position.
+    /// The rule index at which cnm inserts its accept rules: after the chain's specific rules, and before the final
+    /// rules that log or refuse all remaining packets.
     pub(crate) start: usize,
-    /// Whether the default drops or rejects packets.
+    /// Whether the chain drops or rejects the packets that no specific rule matches, by a catch-all rule or by its
+    /// policy.
     pub(crate) refuses: bool,
-    /// The index of the last explicit rule that does not just accept or log.
+    /// The index of the last rule before `start` that could drop or change a packet. cnm's accept rules must come after
+    /// that rule, so that they do not override it.
     last_explicit: Option<usize>,
 }
 
@@ -95,15 +97,17 @@ impl ChainDefault {
     }
 }
 
-/// Returns the effect of an unconditional jump to a chain. A jump to an empty chain counts as an explicit rule, so that
-/// cnm's accept rules stay after it: a tool like fail2ban may add bans to that chain later.
+/// Classifies an unconditional jump to `chain`, whose rules have the given `effects`.
+///
+/// A jump to an empty chain normally counts as `Effect::Other`, so that cnm puts its accept rules after the jump. A
+/// tool like fail2ban may add bans to that chain later.
 fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
     let is_ufw_default =
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
     match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
         Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
-        // The chain only logs, or rejects single protocols. Treat the jump like a logging rule, so that it can be part
-        // of the calling chain's catch-all ending.
+        // The target chain only logs, or rejects all packets of one protocol. Such rules typically lead up to a final
+        // `drop`. Classify the jump as `Log`, so that cnm's accept rules can go before it.
         None if !effects.is_empty() => Effect::Log,
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,

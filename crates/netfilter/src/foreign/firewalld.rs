@@ -35,7 +35,8 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
 /// Whether firewalld is running. Avoids starting `busctl` on a host without firewalld or without a system bus.
 pub(crate) fn is_running() -> bool {
     let exists = |file: &str| Path::new(file).exists();
-    // Ignore the host's bus in a rootless runtime: the host's firewalld does not filter that namespace's packets.
+    // Under a rootless runtime, `run_path` hides the host's D-Bus socket. That is intended: the host's firewalld does
+    // not filter packets in the runtime's network namespace.
     let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
     (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
         && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|reply| reply == "b true")
@@ -44,9 +45,9 @@ pub(crate) fn is_running() -> bool {
 /// A source subnet or an interface that is bound to a firewalld zone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Member {
-    /// The packets from a subnet.
+    /// A subnet. The zone applies to packets with a source address in this subnet.
     Source(IpNet),
-    /// The packets from an interface, unless their source is in a zone.
+    /// An interface. The zone applies to packets that arrive on it, unless their source address is bound to a zone.
     Interface(String),
 }
 

@@ -20,8 +20,10 @@ use crate::nftables::features::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
-/// An empty chain that records that a subnet needs accept rules in other programs' firewalls. No packet passes it. The
-/// map `chain_users` lists the networks and endpoints that need the rules.
+/// An empty marker chain, such as `accept-cni0-10.1.2.0/24`. Its name records that the subnet needs accept rules in
+/// other programs' firewalls.
+///
+/// The map `chain_users` lists the networks and endpoints that need these rules.
 pub(crate) static ACCEPT: ChainKind = ChainKind {
     prefix: "accept",
     scope: Scope::AnySubnet,
@@ -30,21 +32,23 @@ pub(crate) static ACCEPT: ChainKind = ChainKind {
     elements: |_| Vec::new(),
     ..ISOLATED
 };
-/// An empty chain like [`ACCEPT`], for a [`ForwardAccept`] that also accepts new connections to the subnet.
+/// An empty marker chain. Its name records that other programs' firewalls must accept a subnet's traffic, including new
+/// inbound connections.
 pub(crate) static ACCEPT_ALL: ChainKind = ChainKind { prefix: "acceptall", ..ACCEPT };
-/// An empty chain like [`ACCEPT`], for an attachment with the iptables backend. It records only the accept rules in
-/// other programs' nftables tables, because the attachment has its own rules in iptables.
+/// An empty marker chain for a container with the iptables backend. Its name records that the container also needs
+/// accept rules in other programs' nftables tables.
 pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftaccept", ..ACCEPT };
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
 /// The chain name suffixes that store `acceptPublishedPorts`: `//outbound` for false, `//published` for true.
 const OUTBOUND: &str = "outbound";
 const PUBLISHED: &str = "published";
-/// The chain name suffix (`//last`) for a subnet whose accept rules must all come after the host's explicit rules, even
-/// the rules for outgoing packets.
+/// The suffix `//last` in a marker chain's name. It means that all of cnm's accept rules for the subnet, inbound and
+/// outbound, go after the administrator's explicit rules.
 const LAST: &str = "last";
 
-/// Returns the empty chain that records the accept rules of a routed subnet ([`Intent::AcceptRouted`](model::Intent)).
+/// Returns the empty marker chain for [`Intent::AcceptRouted`](model::Intent). The chain's name records that `subnet`
+/// needs accept rules in other programs' firewalls.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
 }
@@ -88,14 +92,15 @@ pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Request::Chain(INET, name)).collect()
 }
 
-/// Whether the replies to [`setting_requests`] show a recorded `acceptPublishedPorts` that differs from the value in
-/// `accepts`.
+/// Whether the option `acceptPublishedPorts` has changed. `accepts` has the wanted value, and the `replies` to
+/// [`setting_requests`] show the value that is stored in the kernel.
 pub(crate) fn has_other_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
     let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(replies);
     chains.any(|((_, value), reply)| reply.exists() && accepts[0].accepts_published != Some(*value))
 }
 
-/// Like [`with_settings`], for a caller that has already sent the [`setting_requests`]. Consumes their replies.
+/// Returns a copy of `incomplete` with the option `acceptPublishedPorts` filled in, like [`with_settings`]. `replies`
+/// are the kernel's replies to [`setting_requests`].
 pub(crate) fn with_settings_from_replies(
     nft: &mut Nft,
     incomplete: &[ForwardAccept],
@@ -104,11 +109,13 @@ pub(crate) fn with_settings_from_replies(
     let mut complete = incomplete.to_vec();
     for accept in &mut complete {
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
-        // If chains for both values exist, `min` lets `false` win.
+        // A chain's name stores the network's `acceptPublishedPorts`. If one chain says true and another says false,
+        // `min` chooses false.
         let mut of_network = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
-            // These rules are for the routing mesh's alias addresses (240.0.0.0/4 for IPv4), but the chain that stores
-            // `acceptPublishedPorts` is named after the network's own subnet. So find that chain by the interface name.
+            // `accept.subnet` is the routing mesh's address range (240.0.0.0/4 for IPv4), not the network's subnet. The
+            // chain that stores `acceptPublishedPorts` is named after the network's subnet, so the look-up above cannot
+            // find it. Search by the interface name instead.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
             of_network = records.iter().filter_map(|record| record.accepts_published).min();
         }
@@ -125,7 +132,7 @@ pub(crate) fn records_of(nft: &mut Nft, device: Option<&str>) -> Result<Vec<Shar
     Ok(records.filter(|record| record.device == device.unwrap_or_default()).collect())
 }
 
-/// Returns the accept rules that the given chains record.
+/// Returns the accept rules that are encoded in the names of `chains`, such as `accept-cni0-10.1.2.0/24`.
 pub(crate) fn accepts(chains: &[SharedChain]) -> Vec<ForwardAccept> {
     chains.iter().filter_map(accept_of).collect()
 }
@@ -135,7 +142,8 @@ pub(crate) fn parse_comment(comment: &str) -> Option<ForwardAccept> {
     accept_of(&SharedChain::parse(comment.strip_prefix(COMMENT_PREFIX)?, &ACCEPT_KINDS)?)
 }
 
-/// Returns the accept rules that all existing chains record.
+/// Returns all accept rules that cnm needs in other programs' firewalls. They are read from the names of the marker
+/// chains in `inet cnm`, such as `accept-cni0-10.1.2.0/24`.
 pub(crate) fn existing_accepts(nft: &mut Nft) -> Result<Vec<ForwardAccept>, KernelError> {
     let chains = nft.chains(Some(INET))?;
     Ok(chains.iter().filter_map(|chain| accept_of(&SharedChain::parse(&chain.name, &ACCEPT_KINDS)?)).collect())
@@ -147,8 +155,8 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
     forwarding.addresses.iter().map(|address| accept_chain(&ACCEPT_BESIDE_IPTABLES, forwarding, *address)).collect()
 }
 
-/// Returns the empty chain that records the accept rules for a container's address. The rules cover the whole subnet if
-/// the network's endpoints share their accept rules, and otherwise only the address.
+/// Returns the empty marker chain whose name records that `address` needs accept rules in other programs' firewalls.
+/// With `forwarding.shared`, the rules cover the address's whole subnet.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
     let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED } else { OUTBOUND });
@@ -170,15 +178,19 @@ pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     policy.into_iter().chain(forwarding.addresses.iter().map(accept)).collect()
 }
 
-/// Returns an endpoint's element in the set `firewall_owners`. Forwarding chains usually belong to a whole network. The
-/// element tells DEL that this endpoint has registered chains for itself, which DEL must release.
+/// Returns an endpoint's element in the set `firewall_owners`.
+///
+/// The set lists the endpoints that have their own firewall chains instead of sharing their network's. DEL does the
+/// slow search for such chains only if the endpoint is in the set.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
     let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
 }
 
-/// Returns the element of `firewalld_subnets` that says that cnm has added a subnet or interface to a firewalld zone.
-/// `handle` is the handle of firewalld's table. A reload changes the handle, and so invalidates the element.
+/// Returns the set element with which cnm remembers that it has added a subnet or interface to a firewalld zone.
+///
+/// The key includes `handle`, the handle of firewalld's nftables table. A reload of firewalld discards the addition and
+/// changes the handle, so the old element stops matching.
 pub(crate) fn zoned_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
     Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&member.name())).done()))

@@ -40,7 +40,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     let networks: Vec<&str> =
         owners.filter_map(|chain_owner| Some(chain_owner.comment.split_once(", net: ")?.1)).collect();
     let networks = if networks.is_empty() { "no network".into() } else { networks.join(", ") };
-    // Each kind of chain has its own message templates, `purpose` and `conflict`.
+    // Fill in the error's text templates: `purpose` says what the wanted chain does, and `conflict` says why it cannot
+    // be used.
     let what = kind.purpose.replace("{device}", &device);
     let message = kind.conflict.replace("{other}", other).replace("{networks}", &networks);
     Ok(KernelError::new(format!("{what} by chain {name}"), EEXIST, message))

@@ -22,7 +22,7 @@ const UDP: u8 = 17;
 /// Records this host's overlays by UDP port and VNI. No rule uses this set.
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
-/// The chain with a rule for each overlay, which jumps to the overlay's chain.
+/// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
 pub(super) const JUMPS: &str = "vxlan-overlays";
 
 pub(super) static BASE: Base = Base {
@@ -49,8 +49,8 @@ pub(super) struct Overlay {
 pub(super) struct Senders {
     pub(super) hosts4: Set,
     pub(super) hosts6: Set,
-    /// The interfaces on which any host may send: the overlay uses multicast, or its control plane has not found the
-    /// hosts yet.
+    /// The interfaces on which VXLAN packets are accepted from any source address. This is needed if the overlay's
+    /// hosts are unknown: with multicast, or until the control plane has found them.
     pub(super) devices: Set,
     /// The underlay interface, on which IPv6 packets from known hosts skip the reverse path check.
     pub(super) underlays6: Set,
@@ -115,7 +115,7 @@ impl Overlay {
         Chain { table: INET, name: format!("vxlan-{}-{}", self.port, self.vni), hook: None, rules }
     }
 
-    /// Returns the rule of [`JUMPS`] for this overlay.
+    /// Returns the rule that matches this overlay's UDP port and VNI, and jumps to the overlay's chain.
     pub(super) fn jump(self) -> Rule {
         let port = Rule::default().l4proto(UDP).is(Selector::DPORT, self.port.to_be_bytes());
         // Compare four bytes: the 24-bit VNI, and the reserved byte after it as 0. A sender cannot evade the rule with
@@ -124,7 +124,8 @@ impl Overlay {
         rule.verdict(Verdict::Jump(self.chain().name)).comment(&format!("vni {}", self.vni))
     }
 
-    /// Returns the steps that create the sets, the chain and the rule that jumps to it, or write the rules again.
+    /// Returns the steps that create this overlay's sets, its chain, and the jump to that chain. If the chain exists,
+    /// its rules are replaced.
     pub(super) fn create(self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
         let chain = self.chain();
         let mut steps: Vec<Step> = Senders::of(self).sets().map(Step::AddSet).into();
@@ -142,7 +143,7 @@ impl Overlay {
         Element { comment, ..Element::new(&OVERLAYS, key) }
     }
 
-    /// Returns the overlay of an element in [`OVERLAYS`].
+    /// Parses the UDP port and VNI from the key of an element of the set [`OVERLAYS`].
     pub(super) fn of(registration: &Element) -> Option<Self> {
         let [a, b, _, _, vni @ ..] = &registration.key[..] else { return None };
         Some(Self { port: u16::from_be_bytes([*a, *b]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
@@ -164,8 +165,8 @@ impl Overlay {
     }
 }
 
-/// Returns the string that identifies a control plane. Its hash is stored in the comment of the overlay's element in
-/// [`OVERLAYS`].
+/// Returns the name under which cnm records which program finds an overlay's hosts. A hash of the name is stored in the
+/// comment of the overlay's element in the set [`OVERLAYS`].
 pub(super) const fn mark_of(control_plane: ControlPlane) -> &'static str {
     match control_plane {
         ControlPlane::OverlayAgent => "overlay-agent",

@@ -194,12 +194,13 @@ pub(super) fn comment_data(comment: &str) -> Vec<u8> {
     user_data(0, &[comment.as_bytes(), &[0]].concat())
 }
 
-/// The type of the private user data entry that shows that cnm has written an element
-/// ([`Element::has_writer_mark`](super::Element::has_writer_mark)). nft(8) does not know this type, so saving and
-/// restoring a ruleset loses the entry.
+/// The type number of a marker that cnm puts into the user data of set elements.
+///
+/// Saving and restoring a ruleset with nft(8) loses the marker. This is how cnm recognises restored elements.
 pub(super) const WRITER_MARK: u8 = 0xc3;
 
-/// Returns the value of an entry in user data.
+/// Returns the value with the type `wanted` from an nftables object's user data, which is a list of type-length-value
+/// entries.
 pub(super) fn find_user_data(mut data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = data {
         let (value, others) = rest.split_at_checked(usize::from(*length))?;

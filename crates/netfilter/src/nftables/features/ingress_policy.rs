@@ -13,8 +13,8 @@ pub(crate) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
 /// The bridges with an ingress policy.
 static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
 
-/// The base chain for ingress policies. It is separate from `firewall-forward`, because most hosts have no policy, and
-/// each packet would pay for the look-up.
+/// The base chain that enforces the key `ingressPolicy`. It is separate from the chain `firewall-forward`, so that
+/// hosts that do not use the key avoid a map look-up for each packet.
 pub(crate) static POLICY_BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &FROM, &TO],

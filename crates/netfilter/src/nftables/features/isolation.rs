@@ -9,9 +9,9 @@
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Maps a bridge to its chain, for packets from the bridge.
+/// A verdict map from a packet's input bridge to the chain with that bridge's isolation rules.
 static FROM: Set = map("isolate_from", &[DataType::Ifname]);
-/// Maps a bridge to its chain, for packets to the bridge.
+/// A verdict map from a packet's output bridge to the chain with that bridge's isolation rules.
 static TO: Set = map("isolate_to", &[DataType::Ifname]);
 
 pub(crate) static BASE: Base = Base {
@@ -34,7 +34,7 @@ pub(crate) static INTERNAL: ChainKind = kind("isolate-internal", |chain| {
         Rule::default().verdict(Verdict::Drop).comment("internal: no packets from and to others"),
     ]
 });
-/// Drops packets from the bridge to itself.
+/// Drops packets between containers on the same bridge (`"icc": false`).
 pub(crate) static WITHOUT_ICC: ChainKind = kind("isolate-icc", |chain| {
     vec![within(chain).verdict(Verdict::Drop).comment("icc is false: containers do not reach each other")]
 });

@@ -28,7 +28,7 @@ const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// How often the changes are planned again if another program has changed the same objects.
 const RACES: usize = 3;
 
-/// Steps that must be in one transaction.
+/// A group of nftables operations that must be committed in the same transaction.
 type Change = Vec<Step>;
 
 /// Publishes exactly the `wanted` ingress ports, and returns the ports whose rules were written or deleted.
@@ -75,8 +75,8 @@ fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
         let mut steps = snapshot.create_chains(nft)?;
         if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
-            // Append the rule, so that the more specific rules for ports with `conditionsV4` or `conditionsV6` match
-            // first.
+            // Add the rule at the end of the chain. The chain also has the rules for ports that `portmap` restricts
+            // with `conditionsV4` or `conditionsV6`. These rules are more specific, and must match first.
             steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
         }
         Ok((Some(snapshot.generation), steps))
@@ -95,9 +95,11 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
     if steps.is_empty() { Ok(()) } else { nft.commit(&steps) }
 }
 
-/// Plans the changes after which the map [`PORTS`] jumps to exactly the `wanted` chains. `known` holds the chains of
-/// the previous call: an unchanged chain is rewritten only if it has no rules in the kernel. Adds the ports whose rules
-/// change to `written`.
+/// Plans the changes that create the `wanted` load-balancing chains, point the map [`PORTS`] at them, and delete stale
+/// chains. Adds each port whose rules change to `written`.
+///
+/// `known` is the previous call's `wanted`. A chain that is the same in both is rewritten only if it has lost its
+/// rules.
 ///
 /// A chain is created together with the first map element that jumps to it, and deleted with the last. So reading
 /// [`PORTS`] finds all existing chains.
@@ -158,12 +160,14 @@ impl Jumps {
         Self { to_wanted, to_stale }
     }
 
-    /// Returns the number of jumps that a wanted chain had before any change.
+    /// Returns how many elements of the map `PORTS` jumped to `chain` when the map was read from the kernel. Returns 0
+    /// for a stale chain.
     fn before(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }
 
-    /// Plans to delete an element, and also its chain if this was the last jump to a stale chain.
+    /// Plans to delete an element of the map `PORTS`. Also deletes the element's target chain, if that chain is stale
+    /// and no other element jumps to it.
     fn delete(&mut self, element: Element) -> Change {
         let chain = element.target().unwrap_or_default().to_owned();
         let mut change = vec![Step::DeleteElement(element)];
@@ -183,7 +187,8 @@ fn port_of(element: &Element) -> Option<(Protocol, u16)> {
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }
 
-/// Returns the elements that the ports need in all sets except [`PORTS`].
+/// Returns the elements that the routing mesh's `ports` need in the auxiliary sets, such as `hairpins4`. The main map
+/// [`PORTS`] is left to `plan_chains`.
 fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'_>>) -> Vec<Element> {
     let mut elements: Vec<Element> = chains.values().flat_map(|chain| chain.target_ports(ports)).collect();
     for (&(protocol, number), port) in ports {
@@ -194,11 +199,13 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
             elements
                 .push(Element::new(&maps(Family::of(target.ip())).hairpins, key.bytes(&target.port().to_be_bytes())));
         }
-        // A port with a local container must be redirected before Docker's own DNAT rule sees the connection.
+        // List the port in `LOCAL_PORTS` if one of its containers is on this host. Such ports are load-balanced before
+        // Docker's own DNAT rule, which would send every connection to the local container.
         if port.reachable().any(|target| !is_ingress_address(target.ip())) {
             elements.push(Element::new(&LOCAL_PORTS, port_key((protocol, number))));
         }
-        // At these ports, a container's first TCP reset is dropped, so that the client can reach another container.
+        // If a container refuses a connection to a port in `RETRY_PORTS`, its TCP reset is dropped once. The client
+        // then repeats its SYN, which can be load-balanced to another container.
         if port.retries && protocol == Protocol::Tcp {
             elements.push(Element { key: number.to_be_bytes().into(), ..Element::new(&RETRY_PORTS, Key::default()) });
         }
@@ -231,8 +238,8 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
     Ok((new, existing.into_values().map(|old| vec![Step::DeleteElement(old)]).collect()))
 }
 
-/// Whether an element of `hairpins4` or `hairpins6` is for a container on another host, which is the case if its key
-/// has an ingress address.
+/// Whether an element of the set `hairpins4` or `hairpins6` is for a container on another host. Such a container is
+/// listed with an alias from the routing mesh's address range.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);

@@ -24,13 +24,14 @@ const HOLDERS: usize = 2;
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 
-/// The kernel's current records for one attachment and a list of host ports.
+/// What the nftables maps say about published ports: which ports one attachment publishes, and which attachments
+/// publish certain host ports.
 pub(super) struct Registry {
     /// Which of the required chains exist, and the ruleset's generation at the time of reading.
     pub(super) snapshot: Snapshot,
-    /// The attachment's port ranges, starting at the requested index.
+    /// The host port ranges that the attachment publishes, from index `first` of `Registry::read` on.
     pub(super) ranges: Vec<PortRange>,
-    /// Whether the attachment has ports with conditions.
+    /// Whether the attachment publishes ports that the `portmap` keys `conditionsV4` or `conditionsV6` restrict.
     pub(super) has_conditions: bool,
     pub(super) entries: Entries,
 }
@@ -67,7 +68,7 @@ impl Registry {
         Ok(Self { snapshot, ranges, has_conditions, entries })
     }
 
-    /// Returns the ports in the ranges.
+    /// Expands the attachment's published port ranges into single host ports.
     pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
@@ -107,8 +108,8 @@ fn identity(element: &Element) -> (&'static str, Vec<u8>) {
     (element.set.name, element.key.clone())
 }
 
-/// Derives the set elements for `entries`. Removes the duplicates that arise if two host ports lead to the same port of
-/// an endpoint.
+/// Returns the nftables set elements that the published ports in `entries` need. Removes duplicates, which arise if two
+/// host ports lead to the same container port.
 pub(super) fn expected(entries: &Entries) -> Vec<Element> {
     let mut all: Vec<Element> = entries.values().flat_map(|list| elements(list)).collect();
     let mut identities = HashSet::with_capacity(all.len());
@@ -116,8 +117,10 @@ pub(super) fn expected(entries: &Entries) -> Vec<Element> {
     all
 }
 
-/// Returns the steps that replace the elements `before` by `after`. If `is_uncertain`, the kernel is asked which of
-/// them exist, because another program may have changed some.
+/// Returns the steps that replace the set elements `before` with `after`.
+///
+/// Pass `is_uncertain` if another program may have changed the sets. The function then asks the kernel which elements
+/// really exist.
 pub(super) fn replace(
     nft: &mut Nft,
     before: Vec<Element>,

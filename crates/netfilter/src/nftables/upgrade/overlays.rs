@@ -16,15 +16,16 @@ use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
 const CHAIN: &str = "vxlan";
 
-/// The set in which 0.1.0-beta lists its overlays by UDP port and VNI. In this set and the following sets, the VNI
-/// fills the first three bytes of the field with the type `mark`.
+/// The set in which cnm 0.1.0-beta lists its overlays by UDP port and VNI. That release's sets store the 24-bit VNI in
+/// the first three bytes of a `DataType::Mark` field.
 static NETWORKS: Set = set("vxlan_networks", &[DataType::Port, DataType::Mark]);
 static HOSTS4: Set = set("vxlan_hosts4", &[DataType::Port, DataType::Mark, DataType::Ipv4]);
 static HOSTS6: Set = set("vxlan_hosts6", &[DataType::Port, DataType::Mark, DataType::Ipv6]);
 static DEVICES: Set = set("vxlan_devices", &[DataType::Ifname, DataType::Port, DataType::Mark]);
 static UNDERLAYS6: Set = set("vxlan_underlays6", &[DataType::Ifname, DataType::Port, DataType::Mark]);
 
-/// The old sets of senders, in the order of [`Senders::sets`].
+/// The sets in which cnm 0.1.0-beta lists the hosts and interfaces from which VXLAN packets are accepted. The order
+/// matches their replacements in [`Senders::sets`].
 const SENDERS: [&Set; 4] = [&HOSTS4, &HOSTS6, &DEVICES, &UNDERLAYS6];
 
 /// Whether a network's VXLAN packets are still filtered by the rules of cnm 0.1.0-beta.
@@ -32,32 +33,35 @@ pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
-/// Deletes a network's elements from the VXLAN sets of 0.1.0-beta.
+/// Deletes a network's elements from the VXLAN sets of cnm 0.1.0-beta.
 ///
-/// The overlays are deleted before their allowed senders, because `overlay-agent` could add senders again as long as
-/// the overlay is listed.
+/// The element in `NETWORKS` is deleted first. As long as it exists, `overlay-agent` could add the network's hosts to
+/// `SENDERS` again.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
 }
 
-/// The process that upgrades the overlays.
+/// The program that asks to replace the VXLAN firewall rules of cnm 0.1.0-beta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// A starting `overlay-agent`, which proves that the old agent has stopped.
+    /// A new `overlay-agent` at its start. The agent of 0.1.0-beta has stopped, so it cannot write to the old sets.
     OverlayAgent,
-    /// Any other caller. The old agent may still be running.
+    /// Another program, such as a plugin. The `overlay-agent` of 0.1.0-beta may still be writing to the old sets.
     Other,
 }
 
-/// Replaces the VXLAN rules of 0.1.0-beta. If an overlay gets its hosts from `overlay-agent`, only the agent may do so.
+/// Replaces the VXLAN chain and sets that all overlays share in cnm 0.1.0-beta with a chain and sets for each overlay.
+///
+/// If any overlay uses `overlay-agent`, only a call from that agent changes anything.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
-        // The comment of an overlay's element contains a hash of its control plane's name.
+        // Find out whether any overlay uses `overlay-agent`. The set element of such an overlay has a hash of the
+        // string "overlay-agent" in its comment.
         let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
         let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
         let exists = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
@@ -73,7 +77,8 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
             steps.extend(overlay.create(nft)?);
             for (old_set, new_set) in SENDERS.into_iter().zip(Senders::of(overlay).sets()) {
                 for Element { key, .. } in senders.iter().filter(|sender| sender.set.name == old_set.name) {
-                    // In the old keys, port and VNI come before a host's address, but after an interface name.
+                    // The new key is the old key without port and VNI (`place`). An old key is either
+                    // `port . vni . address` or `interface . port . vni`.
                     if let Some(sender) = key.strip_prefix(&place[..]).or_else(|| key.strip_suffix(&place[..])) {
                         steps.push(Step::AddElement(Element::new(new_set, Key::default().bytes(sender))));
                     }
