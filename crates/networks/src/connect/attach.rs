@@ -17,7 +17,8 @@ use crate::connect::gateway_order::GatewayOrder;
 /// connects or disconnects the sandbox.
 pub struct Connector<'a> {
     runtime: &'a Runtime,
-    /// The saved attachments. They include at least all attachments of the sandbox.
+    /// The attachments from the CNI result cache. The list is complete for the locked sandbox, and may also have
+    /// attachments of other containers.
     pub attachments: Vec<Attachment>,
     _locks: (File, Option<File>),
 }
@@ -41,8 +42,9 @@ impl<'a> Connector<'a> {
         let links = sandbox.open()?.links(Netns::Sandbox, 0)?;
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
-        // First read only the attachments that are saved under the container's id. If an interface is not among them,
-        // `cnm connect` may have added it under another container id, so read all attachments.
+        // For speed, first read only the attachments that are cached under this container id. If the sandbox has an
+        // interface that they do not explain, read the whole cache: `cnm connect` may have added the interface under
+        // another container id.
         let mut attachments = Vec::new();
         if !interfaces.is_empty() {
             attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;

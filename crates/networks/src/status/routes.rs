@@ -59,9 +59,9 @@ impl HostRouting<'_> {
             // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a
             // master). The host's own packets do not use a VRF's routing table.
             if routed.device.master == 0 {
-                // Look up the route twice: without a source address, and from the gateway's address. The gateway is in
-                // the containers' subnet, so a policy rule `from SUBNET` can divert its packets. `from` holds the
-                // source address and the input link's index and name; 0 and `lo` mean that the host sends the packet.
+                // Test two packets that the host itself sends (input link `lo`): one without a source address, and one
+                // from the gateway address. Only the second packet reveals a policy rule that matches the containers'
+                // subnet as source.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
@@ -79,7 +79,8 @@ impl HostRouting<'_> {
         Ok(None)
     }
 
-    /// Returns a fault if the host does not route a packet for the container through the gateway's device.
+    /// Returns a fault unless the host routes `packet`, which is addressed to a container, to the link with the
+    /// container's gateway address (usually the bridge).
     fn examine_inbound(&mut self, routed: &RoutedAddress<'_>, packet: Packet<'_>) -> Result<Option<Error>, Error> {
         let subnet = routed.address.trunc();
         let device = routed.device;
@@ -124,8 +125,8 @@ impl HostRouting<'_> {
         let Some(uplink) = self.host.links.get(&route.links[0]).cloned() else { return Ok(None) };
         let is_bridge =
             |index| self.host.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Bridge { .. }));
-        // A veth that is a bridge port or has cnm's alias leads to a container. Some network managers add a default
-        // route to every new link, including such veths.
+        // Detect a route that sends Internet traffic into a container's veth. Some network managers add a default route
+        // to every new link. A veth counts as a container's if it is a bridge port, or if cnm has set its alias.
         if uplink.kind == LinkKind::Veth && (is_bridge(uplink.master) || OwnerTag::read(&uplink.alias).is_some()) {
             let msg = format!("{} sends its packets to a container", self.describe(packet, &route)?);
             return Ok(Some(Error::config(msg).with_details(

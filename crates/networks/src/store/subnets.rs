@@ -31,8 +31,12 @@ pub fn find_overlap<'a>(used: &'a [UsedSubnet], subnet: &IpNet) -> Option<&'a Us
     used.iter().find(|other| other.subnet.contains(subnet) || subnet.contains(&other.subnet))
 }
 
-/// Returns the subnets used by `networks`, by nerdctl's networks in subdirectories of `directory`, by podman's netavark
-/// networks, and by the Docker overlays that cnm so far knows only by id.
+/// Returns the subnets of these networks:
+///
+/// - The given `networks`.
+/// - nerdctl's networks in the subdirectories of `directory`.
+/// - podman's netavark networks.
+/// - Docker's overlay networks that `networks` lacks, because cnm's driver has not fetched their names yet.
 pub fn of_networks(networks: &[NetworkConfig], directory: &Path) -> Vec<UsedSubnet> {
     let mut used = Vec::new();
     for network in networks.iter().chain(&read_subdirectories(directory)) {

@@ -7,11 +7,11 @@ use packet_trace::Protocol;
 /// The server of a traced connection, as the user has written it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// `host`, an address, a container or a DNS name.
+    /// The destination: an IP address, a container, a DNS name, or the word `host` for this host.
     pub name: String,
     /// The server's port, or 0 for ICMP.
     pub port: u16,
-    /// TCP if only a port is given, and ICMP without a port.
+    /// The protocol to trace. The default is TCP if a port is given, and ICMP otherwise.
     pub protocol: Protocol,
 }
 

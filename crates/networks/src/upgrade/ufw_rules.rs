@@ -69,8 +69,8 @@ impl AllowRule {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
-        // A rule without a destination is an allow-list only if its source is a single address. If the source is a
-        // whole subnet, like a VPN's, the rule is meant to allow that subnet's outbound traffic.
+        // A rule that names only a source is ambiguous. Assume that a single address is a client that may reach the
+        // containers. Assume that a whole subnet, like a VPN's, is listed only to allow its outbound traffic.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
         self.names_clients() && !is_from_subnet && self.leads_to(subnet) && (names_destination || is_one_client)
     }
@@ -97,8 +97,9 @@ impl AllowRule {
         Ok(Some(Subnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }
 
-    /// Whether the rule opens a published port in the subnet, either to all clients or only to certain outside clients.
-    /// The port's `target` is the container's address and port, which ufw sees because it filters after DNAT.
+    /// Whether this ufw rule lets some or all outside clients reach a published `port` of a container in `subnet`.
+    ///
+    /// ufw filters after DNAT, so the rule is compared with the container's address and port (`port.target`).
     pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
         let (address, _) = port.target;
         subnet.addresses.contains(&address)
