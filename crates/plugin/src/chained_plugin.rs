@@ -83,9 +83,9 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let owner = call::owner(request);
-        // A runtime may be deleting this container, and may already have called this plugin's DEL. Restored objects
-        // would then stay forever. So first record them for the DEL of the main plugin, such as `bridge`, which runs
-        // last.
+        // This repair can race with the container's deletion. If this plugin's DEL has already run, nothing would
+        // delete the objects that the repair restores. So record the objects first: the main plugin, such as `bridge`,
+        // gets its DEL last, and deletes them.
         repaired::record(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }

@@ -124,17 +124,17 @@ pub(crate) struct Delegate<'a> {
     program: PathBuf,
     /// The IPAM plugin's implementation, if it is built into this executable and needs no child process.
     built_in: Option<&'a (dyn Plugin + Sync)>,
-    /// Whether this executable contains an IPAM plugin with the configured name. The file in `CNI_PATH` may still be
-    /// the reference plugin of that name.
+    /// Whether cnm has an IPAM plugin with the configured name, such as `host-local`. This does not prove that
+    /// `program` is cnm's, because the reference plugins use the same names.
     has_cnm_name: bool,
     request: Cow<'a, Request>,
 }
 
 impl<'a> Delegate<'a> {
-    /// Finds the plugin `kind` in the directories of `CNI_PATH`.
+    /// Finds the IPAM plugin named `kind` in the directories of `CNI_PATH`.
     ///
-    /// If its file is the executable of this process or a copy of it, and `built_in` has the plugin, it is called
-    /// without a child process.
+    /// `built_in` lists the plugins that are compiled into the running executable. Such a plugin is called in-process
+    /// if the file in `CNI_PATH` is that executable, or a copy of it.
     ///
     /// # Errors
     /// See [`find`].
@@ -170,8 +170,8 @@ impl<'a> Delegate<'a> {
         }
     }
 
-    /// Returns the request with `command`. It is cloned only if the command differs, as when a failed ADD rolls back
-    /// with DEL.
+    /// Returns the CNI request for the IPAM plugin, with its command set to `command`. For example, a failed ADD sends
+    /// DEL to release the address.
     fn request_with(&self, command: Command) -> Cow<'_, Request> {
         if self.request.command == command {
             Cow::Borrowed(&self.request)
@@ -227,8 +227,8 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // A plugin that does not support REPAIR fails with "unknown … REPAIR".
-        // COMPAT(0.1.0): so does the DHCP daemon of that release.
+        // Return `None` if the IPAM plugin does not support cnm's command REPAIR, and fails with "unknown … REPAIR".
+        // COMPAT(0.1.0): that release's DHCP daemon does not support REPAIR either, and sends such a message.
         match outcome {
             Err(error) if error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR) => None,
             outcome => Some(outcome),
