@@ -15,14 +15,15 @@ pub const TUNNEL_ADDRESS_ANNOTATION: &str = "cnm.dev/tunnel-address";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// In a VXLAN tunnel.
+    /// Pod traffic between nodes goes through a VXLAN tunnel.
     #[default]
     Vxlan,
-    /// Without a tunnel to nodes on the same link, and by VXLAN to the others.
+    /// Pod traffic is routed without a tunnel to nodes on the same link, and through VXLAN to all other nodes.
     Direct,
-    /// In a WireGuard tunnel.
+    /// Pod traffic between nodes goes through a WireGuard tunnel.
     Wireguard,
-    /// In one `vxlan-overlay` network that bridges all pods, as cnm 0.2.0 set it up. This crate does not implement it.
+    /// All pods are bridged into one `vxlan-overlay` network, as in clusters that were installed with cnm 0.2.0. This
+    /// crate does not implement this mode.
     Overlay,
 }
 
@@ -37,7 +38,7 @@ impl fmt::Display for Mode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertisement {
-    /// The node's mode.
+    /// How this node exchanges pod traffic with other nodes, for example through VXLAN.
     pub mode: Mode,
     /// In the mode `direct`: the node's addresses, with the prefix lengths of their link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
