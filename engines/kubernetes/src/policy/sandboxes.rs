@@ -50,8 +50,9 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             continue;
         }
 
-        // No file names this interface's pod: the plugins of cnm 0.3.0 and of other projects write none. Look the pod
-        // up in the API by its address. If it was deleted from the API but still runs, use the previous result.
+        // The interface has no file `/run/cnm/pod-INTERFACE`, because cnm 0.3.0 or another project's plugin created it.
+        // Identify the pod by its IP address in the Kubernetes API. A pod can still run after its deletion from the
+        // API, so fall back to the pod that the previous scan found for this interface.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {

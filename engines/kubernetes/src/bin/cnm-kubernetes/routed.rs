@@ -56,8 +56,8 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
             error = watcher.failure() => return Err(error),
             Some(event) = events.next() => {
                 last_contact = Instant::now();
-                // `handle` applies most changes at once. If a change needs a full reconciliation, run the next one
-                // early.
+                // `handle` applies most Node events directly. For the other events, bring the next periodic
+                // reconciliation forward.
                 let is_list = matches!(event, Ok(NodeEvent::All(_)));
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);

@@ -20,9 +20,10 @@ use tokio::sync::watch;
 
 use crate::api;
 
-/// The name of the Secret in the pod's namespace.
+/// The name of the Kubernetes Secret that stores the cluster key of `overlay-agent`. The Secret is in the namespace of
+/// cnm's pod.
 const SECRET: &str = "cnm";
-/// The field of the Secret that has the keys.
+/// The data field of the Kubernetes Secret that stores the cluster key of `overlay-agent`.
 const KEY: &str = "key";
 /// The pause before another attempt to write the cluster key to the Secret.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -30,7 +31,8 @@ const HTTP_FORBIDDEN: u16 = 403;
 const HTTP_NOT_FOUND: u16 = 404;
 const HTTP_CONFLICT: u16 = 409;
 
-/// The cluster's nodes and key. A field is `None` until the API has delivered it.
+/// The Kubernetes nodes, and the secret cluster key of `overlay-agent`. A field is `None` until the API server has
+/// delivered it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Objects {
     pub(crate) nodes: Option<Nodes>,
@@ -102,8 +104,8 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     }
 }
 
-/// Writes a key into the empty Secret. `known` is the last valid key that this pod has saved. Without it, a new key is
-/// generated.
+/// Writes the cluster key of `overlay-agent` into the empty Secret. Uses `known`, the last valid key that this pod has
+/// saved, or else generates a new key.
 ///
 /// The patch includes the Secret's `resourceVersion`, so only the first node's patch succeeds. All nodes then receive
 /// that node's key, because they watch the Secret.
@@ -116,7 +118,7 @@ async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Opti
     let patch = json!({"metadata": {"resourceVersion": secret.resource_version()}, "stringData": {KEY: key}});
     match api.patch(SECRET, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => log::info(format!("wrote the key of the cluster to the Secret {SECRET}")),
-        // Another node was faster, or the Secret is deleted.
+        // Ignore these errors: the Secret was deleted, or another node has written its key first.
         Err(kube::Error::Api(status)) if matches!(status.code, HTTP_NOT_FOUND | HTTP_CONFLICT) => {}
         Err(error) => return Err(error).context("write the key to the Secret"),
     }
