@@ -47,7 +47,7 @@ pub(crate) struct LeaseRequest {
     pub(crate) netns: String,
     #[serde(with = "hex_options")]
     pub(crate) options: Options,
-    /// The metric of the routes.
+    /// The metric for the routes that the DHCP lease provides.
     ///
     /// COMPAT(0.1.0): that release's plugin does not send this key.
     #[serde(default)]
