@@ -36,10 +36,10 @@ pub enum OtherHosts {
     None,
     /// Other hosts learn the MAC address from the endpoint's frames, so ADD announces the endpoint's addresses.
     Learn,
-    /// A control plane, such as `overlay-agent`, advertises the MAC address.
+    /// A control plane, such as `overlay-agent`, advertises a container's MAC address to the other hosts.
     ///
-    /// Each bridge answers ARP requests for remote containers and does not forward gratuitous ARP. Nothing would update
-    /// the ARP caches on other hosts, so an IP address must always keep the same MAC address.
+    /// In this mode, an IP address must always keep the same MAC address. The bridges answer ARP requests for remote
+    /// containers and do not forward gratuitous ARP, so ARP caches on other hosts would miss a change.
     ControlPlane,
 }
 
@@ -60,10 +60,10 @@ pub struct Bridge {
     pub(crate) gateway_modes: [Option<GatewayMode>; 2],
     /// The source addresses of masqueraded IPv4 and IPv6 packets. `None` means the address of the outgoing interface.
     pub(crate) outbound: [Option<IpAddr>; 2],
-    /// Interfaces of the host from which published ports can be reached at the endpoints' own addresses, also with the
-    /// gateway mode `nat`.
+    /// Trusted host interfaces. Clients behind them may connect to a published port directly at the container's
+    /// address, which the gateway mode `nat` otherwise blocks.
     pub(crate) trusted: Vec<String>,
-    /// The VRF of the host that has the bridge as a port.
+    /// The name of the VRF on the host to which the bridge is attached.
     pub(crate) vrf: Option<String>,
     pub(crate) mtu: Option<u32>,
     pub(crate) hairpin: bool,
@@ -250,7 +250,7 @@ fn gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error
     }))
 }
 
-/// Parses the outbound address at `key`, which must belong to `family`.
+/// Parses the source address for masqueraded packets from `key`. The address must belong to `family`.
 fn outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option<IpAddr>, Error> {
     match conf.ip(key)? {
         Some(address) if Family::of(address) != family => {
