@@ -21,8 +21,8 @@ const SCOPE_LINK: u8 = 253;
 /// Describes the macvlan link `name`, through which the host reaches the network's containers.
 pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
     let sysctl = |key: &str, value: &str| (key.replace("LINK", name), value.to_owned());
-    // The host has other addresses on the parent. It must neither answer ARP requests for them on this link, nor use
-    // them as the source of its own ARP requests.
+    // Limit ARP on this macvlan to the macvlan's own address. By default, Linux would also use the parent interface's
+    // addresses in ARP replies and requests here.
     let initial_sysctls = vec![
         sysctl("net/ipv4/conf/LINK/arp_ignore", "1"),
         sysctl("net/ipv4/conf/LINK/arp_announce", "2"),

@@ -71,7 +71,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             resources.push(SharedResource::Link(host_access::link(&self.host_link(), self)));
         }
 
-        // ADD may create each of these links, except a parent without `created_as`, which must exist already.
+        // Find out whether ADD may create links on the host, which the last DEL must then delete. The only link that
+        // ADD never creates is a plain parent such as `eth0` (`created_as: None`).
         let creates_links =
             resources.iter().any(|resource| !matches!(resource, SharedResource::Parent { created_as: None, .. }));
         Network {
@@ -115,8 +116,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             if self.uplink == Uplink::Internal {
                 result.routes.retain(|route| !leaves_network(route, &result.ips));
             }
-            // Unlike a bridge port, a macvlan passes frames as soon as it is up. So the kernel can announce the
-            // addresses at that moment.
+            // Let the kernel announce the container's addresses (gratuitous ARP) when the link comes up. This works
+            // because a macvlan, unlike a bridge port, passes frames immediately.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
                 host_access::complete(&mut join, &self.host_link(), owner, &self.host_addresses, &result.ips)?;
@@ -138,8 +139,8 @@ impl Macvlan {
         }
     }
 
-    /// Returns the name of the dummy interface that is the parent of an internal network. Docker also calls it `dm-`
-    /// and 12 digits.
+    /// Returns the name of the dummy interface that is the parent of an internal network. The name follows Docker's
+    /// pattern: `dm-` and 12 hexadecimal digits.
     fn internal_parent(&self) -> String {
         format!("dm-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
