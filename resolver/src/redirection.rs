@@ -28,8 +28,8 @@ pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The resolver's address in containers where another DNS server uses 127.0.0.11. Users pass it to `docker run --dns`;
 /// it is the same on every host.
 const SECOND_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
-/// The ports for the sockets in a sandbox, assigned from the highest down. IANA has reserved them, so no program uses
-/// them.
+/// The ports on which the resolver listens inside a container instead of port 53, assigned from the highest down. IANA
+/// has reserved them, so no other program uses them.
 const PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -53,7 +53,8 @@ pub(crate) struct Installed {
     pub(crate) needed: BTreeSet<SocketAddr>,
     /// The newly opened sockets, by address.
     pub(crate) opened: BTreeMap<SocketAddr, Sockets>,
-    /// Whether the kernel redirects the queries. Otherwise the sockets bind port 53.
+    /// Whether nftables rules redirect DNS queries from port 53 to the resolver's sockets. Without such rules, the
+    /// resolver must bind port 53 itself.
     pub(crate) is_redirected: bool,
 }
 
@@ -99,7 +100,7 @@ impl Redirection {
         let sandbox = open(path)?;
         let no_sockets = OpenSockets::new();
         let open = previous.map_or(&no_sockets, |(_, open)| open);
-        // The kernel refuses the stateless rules in user namespaces.
+        // Use NAT in a user namespace: there, the kernel refuses nftables rules that rewrite packet headers directly.
         let preferred = if sandbox.is_in_user_namespace() { DnsMethod::Nat } else { DnsMethod::Stateless };
         let mut install =
             || sandbox.run(|| self.install_here(open, preferred, inherited)).map_err(|error| error.to_string());
@@ -154,7 +155,8 @@ impl Redirection {
             Ok(targets) => targets.values().copied().collect(),
             // Redirection has worked in this sandbox before, so treat the error as temporary.
             Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
-            // Without redirection, no query can arrive: 127.0.0.11 belongs to the other DNS server.
+            // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
+            // because another DNS server, such as Docker's, uses that address.
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
             // The kernel lacks the features to redirect packets, so listen on port 53 directly. The drawback is that a
             // DNS server in the container cannot bind `0.0.0.0:53`.
@@ -168,7 +170,8 @@ impl Redirection {
         Ok(Installed { needed, opened, is_redirected: redirected.is_ok() })
     }
 
-    /// Opens the target sockets with `bind`, and installs the rules. Falls back to NAT if stateless rules fail.
+    /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them. If
+    /// `DnsMethod::Stateless` fails, falls back to `DnsMethod::Nat`.
     fn set_rules(
         &self,
         rules: &mut DnsRedirection,
@@ -192,13 +195,15 @@ impl Redirection {
         Ok(targets)
     }
 
-    /// Deletes the redirection rules and the route from the sandbox at `path`.
+    /// Deletes the DNS redirection rules from the sandbox at `path`. Also deletes the route to the resolver's
+    /// alternative address 169.254.53.53, if the sandbox uses that address.
     pub(crate) fn remove(&self, path: &str) -> Result<(), String> {
         delete_rules(path, |_| true)?;
         if self.has_foreign_resolver { delete_route(path) } else { Ok(()) }
     }
 
-    /// Whether the sandbox at `path` still has the redirection rules, and the route if it needs one.
+    /// Whether the sandbox at `path` still has its DNS redirection rules. A sandbox that reaches the resolver at
+    /// 169.254.53.53 must also have a route to that address.
     pub(crate) fn exists(&self, path: &str) -> Result<bool, String> {
         // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
@@ -223,7 +228,8 @@ fn open(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
-/// Deletes the redirection rules in a sandbox if `is_selected` returns true for their method.
+/// Deletes the DNS redirection rules in the sandbox at `path`, if `is_selected` returns true for their kind (stateless
+/// or NAT).
 pub(crate) fn delete_rules(path: &str, is_selected: fn(DnsMethod) -> bool) -> Result<(), String> {
     let mut rules = in_sandbox(path, DnsRedirection::open)?.map_err(|error| error.to_string())?;
     if rules.method().is_some_and(is_selected) {
