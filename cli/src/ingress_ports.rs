@@ -18,7 +18,8 @@ pub(crate) struct PublishedPort {
     pub(crate) containers: Vec<String>,
 }
 
-/// An ingress port and its containers. The order of the fields sorts the ports of a range next to each other.
+/// An ingress port and its containers. The derived `Ord` compares the fields in this order, so that consecutive ports
+/// of one network and protocol sort next to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PortEntry<'a> {
     network: &'a str,
@@ -38,7 +39,7 @@ impl PortEntry<'_> {
     }
 }
 
-/// The shortest range of ports that [`port_rows`] shows in one row.
+/// The number of consecutive ports from which [`port_rows`] shows them as a range in one row.
 const MIN_RANGE: usize = 17;
 
 /// Returns the ingress ports in the status of `overlay-agent`.
