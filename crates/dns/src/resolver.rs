@@ -28,7 +28,7 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 /// Makes the resolver reread its files if they have changed, in case a plugin was killed before it could report a
 /// change. Returns whether the resolver is running.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
-    // The resolver of 0.1.0 is "outdated": it does not know `catch-up`, so it gets the request `update` instead.
+    // The resolver of cnm 0.1.0 does not know the request `catch-up`, so `update_outdated` sends it `update` instead.
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
