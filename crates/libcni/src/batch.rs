@@ -17,8 +17,8 @@ use crate::published_ports::CurrentNetworks;
 /// The running plugin processes and the cached lookups that the plugin calls of one command share.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// The networks' current configurations. CHECK and REPAIR otherwise use the configuration that was saved at ADD,
-    /// but take the key `acceptPublishedPorts` from here.
+    /// The networks' current configurations, from which CHECK and REPAIR take the key `acceptPublishedPorts`. All other
+    /// keys come from the configuration that was saved at ADD.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
@@ -27,8 +27,9 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Sends a request to a plugin's batch process, and returns the plugin's output or error. Returns `None` if there
-    /// is no working batch process; the caller must then execute the plugin normally.
+    /// Sends a request to a plugin process that stays running between calls, and returns the plugin's output or error.
+    ///
+    /// Returns `None` if there is no such process, or it has failed. The caller must then execute the plugin normally.
     pub(crate) fn call(
         &mut self,
         program: &Path,
@@ -53,7 +54,7 @@ impl Batch {
     }
 }
 
-/// Starts a plugin's batch process.
+/// Starts a plugin as a process that handles many requests.
 ///
 /// Returns `None` for a script, because it may be a wrapper that must see each call. Also returns `None` if the plugin
 /// refuses [`BATCH_ARGUMENT`], as cnm's plugins up to 0.1.0 do.

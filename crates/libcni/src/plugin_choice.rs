@@ -38,7 +38,7 @@ impl fmt::Display for IgnoredKeys {
 }
 
 impl Runtime {
-    /// Returns the runtime with which to call a network's plugins.
+    /// Returns this `Runtime` with the `CNI_PATH` in which to look up a network's plugins.
     ///
     /// If the network needs cnm's plugins, their directory is moved forward in `CNI_PATH`, so that other projects'
     /// plugins of the same names do not shadow them. The main plugin inherits this order, and uses it to find its IPAM
@@ -50,7 +50,7 @@ impl Runtime {
         Cow::Owned(runtime)
     }
 
-    /// Returns the runtime with which to call DEL for an attachment.
+    /// Returns this `Runtime` with the `CNI_PATH` in which to look up the plugins for an attachment's DEL.
     ///
     /// This is normally [`Runtime::for_network`], which may move cnm's plugins forward in `CNI_PATH`. But if another
     /// project's plugin has connected the container, `CNI_PATH` keeps its order, so that the plugins that created the
@@ -95,7 +95,8 @@ impl Runtime {
         Some(directories.join(":"))
     }
 
-    /// The keys of a network that the first plugins in `CNI_PATH` would ignore.
+    /// Returns a network's cnm-only configuration keys that would be ignored, because another project's plugin of the
+    /// same name comes first in `CNI_PATH`.
     pub fn find_ignored_keys(&self, network: &NetworkConfig) -> Vec<IgnoredKeys> {
         let mut ignored = Vec::new();
         for keys in own_keys::of_network(network).chunk_by(|key, next| key.plugin == next.plugin) {
@@ -106,7 +107,8 @@ impl Runtime {
         ignored
     }
 
-    /// Checks that the first plugins in `CNI_PATH` ignore no key of a network.
+    /// Fails if a network has a cnm-only configuration key, but `CNI_PATH` selects another project's plugin, which
+    /// would ignore the key.
     ///
     /// # Errors
     /// If a key would be ignored. The code is 999, as for a missing plugin, because the configuration itself is valid.

@@ -1,7 +1,7 @@
 //! Finds the link that an ADD has created inside a container's network namespace. This is needed if no veth on the host
 //! leads to the container, as with macvlan.
 //!
-//! cnm's links have a mark: a name or alias that identifies the attachment. Other links are recognised by their traces
+//! cnm's links have a mark: an alias that identifies the attachment. Other links are recognised by their traces
 //! in the saved result: the interface name, the MAC address and the IP addresses.
 //!
 //! The "saved result" is the output of ADD that the runtime has stored, and the "saved path" is that ADD's `CNI_NETNS`.
@@ -17,16 +17,17 @@ use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
 use crate::cache::Attachment;
 use crate::configuration::saved_plugin_kinds;
 
-/// What the saved attachment says about its link.
+/// The facts by which a container's link can be recognised, taken from the saved configuration and result of its ADD.
 pub(super) struct Traces<'a> {
     attachment: &'a Attachment,
     /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
     /// The network has a plugin that always creates a link, such as `bridge`.
     needs_link: bool,
-    /// The network's main plugin, like `host` or `none`, creates no link, and `needs_link` is false.
+    /// Whether the container is known to have no link: the main plugin never creates one (`host`, `none`), and no other
+    /// plugin of the network is known to create one.
     pub(super) needs_no_link: bool,
-    /// The result lists a veth that cnm or the reference plugins have created on the host.
+    /// Whether ADD's saved result lists a host-side veth that cnm or the reference plugins have created.
     pub(super) had_veth: bool,
 }
 
@@ -45,7 +46,7 @@ impl<'a> Traces<'a> {
         }
     }
 
-    /// Returns the endpoint if `namespace` contains a link whose mark (its name or alias) identifies this attachment.
+    /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `Endpoint`.
     pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
         // ADD assigns an nsid to each of this host's sandboxes, so ignore a namespace without an nsid. Such a namespace
         // may belong to a nested host, like a kind node, whose own cnm can use the same link names and aliases.
@@ -72,8 +73,9 @@ impl<'a> Traces<'a> {
             if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
-            // The link may belong to another container. Pass the namespace's path to DEL only if an address matches,
-            // and the path is not in `/proc`, where PIDs are reused.
+            // The link matches ADD's saved result only in part, so it may belong to another container. Give DEL the
+            // namespace's path only if the link has a saved IP address or a saved MAC address that is its own. Never
+            // give DEL a path in `/proc`, because the PID may have been reused.
             let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
@@ -83,9 +85,9 @@ impl<'a> Traces<'a> {
     /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
     /// link's sandbox.
     ///
-    /// Always returns false if neither `needs_link` nor `had_veth` is set, because the runtime may then have called a
-    /// meta plugin like Multus. The alias is derived from the network name, and Multus passes cnm a different name than
-    /// the runtime has saved. So even the attachment's own link would seem to belong to another attachment.
+    /// Always returns false if the runtime may have called a meta plugin like Multus (neither `needs_link` nor
+    /// `had_veth` is set). Multus calls cnm with another network name than the runtime has saved. The alias contains
+    /// that name, so even the attachment's own link would seem to belong to another attachment.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -113,7 +115,8 @@ impl<'a> Traces<'a> {
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
-    /// Updates `endpoint` after the search has found no link. `saved` is the namespace at the path `attachment.netns`.
+    /// Records in `endpoint` that the container's link was not found in any namespace. `saved` is the namespace at the
+    /// path `attachment.netns`.
     pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
         // Report a missing link only if a link is expected. Another project's plugin may create none, as for a DPDK
         // device.
@@ -132,8 +135,9 @@ impl<'a> Traces<'a> {
             return endpoint;
         };
 
-        // If an unrelated link has the interface's name, DEL must not get the path, because it would delete that link.
-        // A path in `/proc` is then taken to belong to a reused PID, so the container's namespace counts as deleted.
+        // DEL deletes the link named `CNI_IFNAME`. So if an unrelated link has that name, do not give DEL the
+        // namespace's path. If that path is in `/proc`, also assume that another process has reused the PID, and that
+        // the container's namespace is deleted.
         let is_ifname_reused = saved.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
             endpoint.forget_netns();
