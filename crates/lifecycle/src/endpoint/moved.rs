@@ -18,8 +18,9 @@ use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
 pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
-    // ADD writes its attachment into the link's alias, and then moves the link, both under this lock. So while this
-    // call has the lock, such an alias on a host link cannot come from a running ADD, and the link is free.
+    // Hold the lock from setting the link's alias until the link is in the sandbox. No other call can then see this ADD
+    // half done. So a link that is on the host and has cnm's alias is left over from an earlier container, and may be
+    // taken.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
@@ -55,7 +56,8 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
             }
         },
         None => {
-            // The link may have returned from a deleted sandbox under another name, so search the aliases.
+            // When a sandbox is deleted, the kernel moves the link back to the host, possibly under another name. Find
+            // the link by its alias, in which ADD has saved the original name.
             let links = kernel.links(Netns::Host, 0)?;
             let mut left = links.iter().filter_map(|link| Some((link, HostSettings::read(&link.alias)?)));
             let (link, settings) = left.find(|(_, settings)| settings.name == device).ok_or_else(missing)?;

@@ -1,9 +1,10 @@
 //! Installs, checks and repairs the firewall rules of an attachment.
 //!
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
-//! their endpoint or network does not exist any more. Some stale rules cannot be told apart from a reference plugin's
-//! rules. `Untraceable` selects where these are deleted: in all networks, or only in networks for which cnm has created
-//! links.
+//! their endpoint or network does not exist any more.
+//!
+//! A rule that looks stale may belong to a reference plugin instead of cnm. The argument `Untraceable` selects where
+//! such rules are deleted: in all networks, or only in networks for which cnm has created links.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -101,7 +102,8 @@ pub(crate) fn check(kernel: &mut dyn Kernel, owner: &Owner, intents: &[Intent]) 
 
 /// Installs an endpoint's firewall rules again if any is missing, different or outdated.
 pub(crate) fn repair(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &[Intent]) -> Result<(), Error> {
-    // COMPAT(0.1.0-beta): CHECK accepts the rules of 0.1.0-alpha and 0.1.0-beta, but a repair replaces them.
+    // COMPAT(0.1.0-beta): that release and 0.1.0-alpha created fewer rules. `check` does not report the missing rules
+    // in their networks, so detect such a network here, and install the complete rules.
     let is_outdated = !intents.is_empty() && kernel.firewall().has_outdated_rules(&owner.network)?;
     if is_outdated || is_different(check(kernel, owner, intents))? { install(kernel, owner, intents) } else { Ok(()) }
 }

@@ -125,7 +125,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
     Ok(())
 }
 
-/// Compares what the endpoints of a network share with the kernel.
+/// Checks that a network's shared resources, such as its bridge, exist in the kernel with the wanted settings.
 pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
     for resource in resources {
         match resource {

@@ -68,8 +68,8 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
     check_mtu(mtu, link.mtu)
 }
 
-/// Deletes a parent that cnm has created if nothing uses it: an endpoint of any network, another VLAN, a bridge. The
-/// caller holds the host lock exclusively.
+/// Deletes a parent interface that cnm has created, unless it has a master such as a bridge, or a link in any namespace
+/// is stacked on it. The caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
     let used = !is_created_by_cnm(parent)

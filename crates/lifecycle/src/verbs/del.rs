@@ -93,7 +93,8 @@ pub(crate) fn undo<D: Driver>(
         Some(_) => {
             let link = link.map(|index| Link { index, ..Link::default() });
             let network = driver.network();
-            // Read the link before deleting it: its alias has the addresses of the bridge's neighbour entries.
+            // Read the link before deleting it. Its alias lists the container's IP addresses, which are needed to
+            // delete the container's neighbour entries on the bridge.
             let created = if let Some(link) = &link
                 && network.bridge_entries.is_some()
             {

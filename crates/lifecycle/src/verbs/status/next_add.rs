@@ -19,8 +19,10 @@ use crate::session::Session;
 /// The most ports that a Linux bridge can have: `BR_MAX_PORTS`, without the reserved port 0.
 const MAX_BRIDGE_PORTS: usize = 1023;
 
-/// Fails if the state of the host would make the next ADD fail. `sample` describes the network and the endpoint of an
-/// imaginary container, and `join` the objects that its addresses would add.
+/// Fails if the state of the host would make the next ADD fail.
+///
+/// `sample` describes the network and an imaginary container's interface. `join` lists the objects that depend on that
+/// container's IP addresses, such as the bridge's gateway address.
 pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Join) -> Result<(), Error> {
     let SampleAdd { owner, network, endpoint, .. } = *sample;
     for resource in network.resources.iter().chain(&join.network) {
@@ -37,7 +39,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
                     refuse_other_address(session, link, address.net, &join.network)?;
                 }
             }
-            // Every STATUS has already checked these links, in the parent module's `check_links`.
+            // Skip these links: `check_links` in the parent module has already checked them.
             SharedResource::Parent { .. } | SharedResource::Unmanaged { .. } => {}
             // Do not test whether sysctls are writable. STATUS may run in a pod whose `/proc/sys` is read-only, whereas
             // the runtime calls ADD on the host.
@@ -127,8 +129,8 @@ fn refuse_other_address(
     let mut existing = session.kernel.addresses(Netns::Host, link.index)?;
     existing.retain(|other| address::are_competing(wanted, *other));
 
-    // ADD looks for conflicting addresses only if the link lacks the container's gateway address. STATUS cannot know
-    // from which range the container's address will come, so it accepts the gateway of any range.
+    // ADD tolerates other addresses on a link that already has the container's gateway address. Each IPAM range has its
+    // own gateway, and STATUS cannot know the next container's range. So succeed if the link has any of these gateways.
     let has_gateway = resources
         .iter()
         .any(|resource| matches!(resource, SharedResource::Address { address, .. } if existing.contains(&address.net)));
