@@ -55,8 +55,8 @@ impl OpenTap {
         Ok(Self(Some(file)))
     }
 
-    /// Returns the file to which frames are written. `None` for a tap with an SELinux context, because a child process
-    /// (`ip tuntap`) has created that tap.
+    /// Returns the tap's open file, to which frames can be written. `None` for a tap with an SELinux context:
+    /// `ip tuntap` creates such a tap, so this process has never opened it.
     pub(super) fn into_file(self) -> Option<File> {
         self.0
     }

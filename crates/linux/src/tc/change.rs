@@ -22,7 +22,7 @@ const TC_ACT_STOLEN: u32 = 4;
 /// bounds. Without a quantum, the kernel uses the same values, but writes a warning to its log.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
-/// Adds the message for a change of the link with this index.
+/// Appends the netlink message for a qdisc, class or filter change to `batch`. `link` is the interface index.
 pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
     match change {
         QdiscChange::CreateTbf(bucket) => create_tbf(batch, link, bucket),
