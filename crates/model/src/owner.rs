@@ -36,8 +36,8 @@ const LEAVING_GROUPS: u32 = 0x2000_0000;
 const ENDPOINT_GROUPS: u32 = 0x4000_0000;
 const SHARED_GROUPS: u32 = 0x6000_0000;
 
-/// In a veth's alias ([`Owner::full_alias`]), the prefix of each of the network's links that another program has
-/// created: `foreign:br0`.
+/// The prefix in a veth's alias for a link that the network uses, but cnm has not created. For example, `foreign:br0`
+/// names an administrator's bridge.
 const FOREIGN: &str = "foreign:";
 
 /// Returns the link group (`IFLA_GROUP`) of the endpoints of `network`.
@@ -190,8 +190,8 @@ impl Owner {
         cut(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link: the attachment's hashes (`OwnerTag`), the
-    /// addresses, then the names, at most 255 bytes.
+    /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link, at most 255 bytes:
+    /// `cnm <hashes> [<addresses>] net: <network>, if: <interface>, id: <container>`.
     ///
     /// DEL reads the addresses from the alias if the runtime does not pass prevResult. [`Owner::of_alias`] reads the
     /// names.
@@ -203,8 +203,9 @@ impl Owner {
     /// Returns [`Owner::alias`] with two additions: the `foreign` links after the hashes, and the container's `name` at
     /// the end.
     ///
-    /// `foreign` names the network's links that another program has created, such as an administrator's bridge. Once
-    /// such a link is deleted, only this alias shows a repair that cnm must not create the link again.
+    /// `foreign` names the network's links that another program has created, such as an administrator's bridge. If such
+    /// a link is deleted, `cnm repair` must not recreate it. The alias is then the only record that the link was not
+    /// cnm's.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -334,8 +335,10 @@ impl OwnerTag {
         cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment of a firewall rule that the endpoints of `network` share, with a hash of the string `of`.
-    /// Overlays use the hash to record their allowed VXLAN senders or their control plane.
+    /// Like `shared_comment`, returns the firewall comment for an object of the whole `network`, but includes a hash of
+    /// the string `of`.
+    ///
+    /// For an overlay, `of` is the list of hosts that may send VXLAN packets, or the name of the control plane.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)

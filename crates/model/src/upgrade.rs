@@ -10,7 +10,8 @@ use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
-    /// Returns `comment` with the words "from an older version" inserted after its leading hashes.
+    /// Inserts the words "from an older version" into a firewall comment, after the hashes that identify the network
+    /// and the attachment.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(TAG_LENGTH) {
@@ -19,7 +20,7 @@ impl OwnerTag {
         }
     }
 
-    /// Returns whether [`OwnerTag::outdated_comment`] has made the comment.
+    /// Returns whether a firewall comment has the words "from an older version" ([`OwnerTag::outdated_comment`]).
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
         comment.get(TAG_LENGTH..).is_some_and(|rest| rest.starts_with(OUTDATED))

@@ -59,8 +59,8 @@ pub enum Intent {
         /// Drops everything that is forwarded between two endpoints of the network.
         isolated: bool,
     },
-    /// Drops packets that are forwarded from one overlay to another. Both networks must request this, as every overlay
-    /// does. The rules exist once per network, and always use nftables.
+    /// Drops packets that the host would forward from this overlay's bridge to another overlay's bridge. Every overlay
+    /// requests these rules. They exist once per network, and always use nftables.
     SeparateOverlays {
         /// Name of the bridge.
         device: String,
@@ -80,12 +80,12 @@ pub enum Intent {
     },
     /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies.
     ///
-    /// These packets are sent to stand-in addresses ([`ingress_addresses`](crate::ingress_addresses)). The rules exist
-    /// once per network, and always use nftables.
+    /// The host sends these packets to [`ingress_addresses`](crate::ingress_addresses), each of which stands for a
+    /// remote container. The rules exist once per network, and always use nftables.
     Ingress {
         /// Name of the bridge.
         device: String,
-        /// The family of the addresses.
+        /// Whether the rules are for IPv4 or IPv6.
         family: Family,
     },
     /// Accepts VXLAN packets for an overlay only from its other hosts.
@@ -100,8 +100,10 @@ pub enum Intent {
         /// The hosts whose packets are accepted.
         from: VxlanSenders,
     },
-    /// Accepts an attachment's forwarded packets that the host's policy would drop, and drops packets that its
-    /// `ingressPolicy` forbids. [`Forwarding::shared`] says whether the whole network shares the rules.
+    /// The rules of the `firewall` plugin. They accept a container's forwarded packets that the host's firewall would
+    /// drop by default, and drop the packets that the key `ingressPolicy` forbids.
+    ///
+    /// [`Forwarding::shared`] says whether the whole network shares the rules.
     Forward(Forwarding),
     /// Lets the traffic of a routed subnet pass other programs' default-drop chains: packets from the subnet, replies
     /// to them, and connections that the host redirects (DNAT) to the subnet.
@@ -163,10 +165,10 @@ pub enum VxlanSenders {
     },
     /// Accepts VXLAN packets from any host that is reached through the interface of this name.
     Device(String),
-    /// The hosts that a control plane has found. `overlay-agent` writes their list after ADD, so ADD and CHECK do not
-    /// compare it.
+    /// Accepts VXLAN packets from the hosts that the control plane discovers. `overlay-agent` adds these hosts to the
+    /// firewall after ADD, so ADD and CHECK do not verify the list of hosts.
     Dynamic {
-        /// The control plane.
+        /// The program that discovers the overlay's hosts.
         control_plane: ControlPlane,
         /// Until `overlay-agent` has listed the overlay's hosts, VXLAN packets are accepted from any host that is
         /// reached through these interfaces.
@@ -174,8 +176,8 @@ pub enum VxlanSenders {
     },
 }
 
-/// The version of the layout of cnm's nftables tables. `overlay-agent` reports its own version to the plugin, because
-/// an old agent may still run after an upgrade.
+/// The layout version of cnm's nftables tables. `overlay-agent` reports to the plugin which layout version it uses,
+/// because an old agent may still run after an upgrade.
 pub const FIREWALL_LAYOUT: u32 = 2;
 
 /// Path of the Unix socket at which `overlay-agent` accepts requests.
@@ -211,11 +213,11 @@ pub enum ControlPlane {
 /// plugin's DEL deletes the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PluginRules {
-    /// The driver, for example `bridge`.
+    /// The network's main plugin, for example `bridge`.
     Driver,
-    /// `portmap`: [`Intent::Publish`].
+    /// The plugin `portmap`, whose rules publish ports ([`Intent::Publish`]).
     Portmap,
-    /// `firewall`: [`Intent::Forward`].
+    /// The plugin `firewall`, whose rules filter forwarded packets ([`Intent::Forward`]).
     Firewall,
 }
 
@@ -246,7 +248,7 @@ pub trait Firewall {
         }
     }
 
-    /// Checks the host's settings for accept rules in other programs' firewalls.
+    /// Validates the host's settings file, which controls the accept rules that cnm adds to other programs' firewalls.
     ///
     /// # Errors
     /// When the settings file is invalid.
@@ -321,8 +323,10 @@ pub trait Firewall {
     /// Continues after a failure, then reports everything that could not be deleted.
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
 
-    /// Removes the network's subnets from their firewalld zone. This completes [`Firewall::remove_shared`], even if the
-    /// process that called it was killed. The caller does not hold the host lock.
+    /// Removes the network's subnets from their firewalld zone.
+    ///
+    /// Call this after [`Firewall::remove_shared`], without the host lock. It also works if an earlier process was
+    /// killed between the two calls.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be removed.

@@ -18,7 +18,7 @@ pub struct Vxlan {
     pub port: u16,
     /// Source address of outer packets.
     pub local: IpAddr,
-    /// Multicast group for frames without a known destination; `None` if forwarding entries name the hosts.
+    /// The multicast group for frames without a known destination. `None` if FDB entries list the remote hosts instead.
     pub group: Option<IpAddr>,
     /// Index of the link through which the encapsulated packets leave. With 0, the routing table decides.
     pub underlay: u32,
