@@ -21,22 +21,24 @@ pub(crate) const CNI_FORWARD_COMMENT: &str = "CNI firewall plugin rules";
 /// Comment of the rule that jumps from [`CNI_FORWARD`] to the administrator's chain.
 pub(crate) const ADMIN_COMMENT: &str = "CNI firewall plugin admin overrides";
 
-/// The prefix of the comment on cnm's accept rules, as in `cnm accept-cni0-10.1.2.0/24`. The rest is the name of the
-/// empty chain in `inet cnm` that records the rules.
+/// The prefix of the comment on cnm's accept rules in other programs' chains, as in `cnm accept-cni0-10.1.2.0/24`.
+///
+/// The rest of the comment names an empty chain in the table `inet cnm`. cnm creates that chain to remember that the
+/// subnet needs accept rules.
 pub(crate) const COMMENT_PREFIX: &str = "cnm ";
 
 /// The accept rules for one subnet. All endpoints in it share them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ForwardAccept {
-    /// The interface of the subnet; `None` accepts its packets from all interfaces.
+    /// The host interface that leads to the subnet, such as its bridge. With `None`, the rules match any interface.
     pub(crate) device: Option<String>,
     pub(crate) subnet: IpNet,
     pub(crate) inbound: InboundConnections,
     /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
     /// everywhere except in a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The possible names of the empty chain by which cnm stores the subnet's `acceptPublishedPorts` in the kernel.
-    /// Each name is paired with the value that it stands for.
+    /// The chain names that reveal the subnet's `acceptPublishedPorts`, each with the value that it stands for. cnm
+    /// stores this setting in the kernel by creating an empty chain with one of these names.
     pub(crate) setting_chains: Vec<(String, bool)>,
     /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
     /// the reference plugin.
@@ -56,7 +58,8 @@ pub(crate) enum InboundConnections {
 }
 
 impl ForwardAccept {
-    /// Describes the accept rules of a subnet. `record` is the name of the empty chain in `inet cnm` that records them.
+    /// Describes the accept rules of a subnet. `record`, like `accept-cni0-10.1.2.0/24`, names the empty chain in the
+    /// table `inet cnm` by which cnm remembers that the subnet needs these rules.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let comment = format!("{COMMENT_PREFIX}{record}");
         let chain = format!("CNM-{}", OwnerTag::short_hash(record));

@@ -38,7 +38,8 @@ pub(crate) struct Forward {
     pub(crate) has_ufw: Option<bool>,
 }
 
-/// The differences from the required rules, and the changes that correct them.
+/// How the installed iptables rules for inbound connections differ from the required rules, and the changes that
+/// correct the differences.
 #[derive(Debug, Default)]
 pub(crate) struct Correction {
     pub(crate) differences: Vec<String>,
@@ -51,7 +52,7 @@ impl Forward {
         Self::with_policy(tables, family, has_policy_drop)
     }
 
-    /// Like [`Forward::read`], for a caller that knows the policy.
+    /// Reads the rules of the chain `FORWARD`. `has_policy_drop` says whether the chain's policy is `DROP`.
     pub(crate) fn with_policy(
         tables: &mut Tables<'_>,
         family: Family,
@@ -76,7 +77,8 @@ impl Forward {
         self.rules.iter().position(|listed| listed.rule.jump() == Some(chain))
     }
 
-    /// Compares the subnets' inbound rules and the position of the jump to [`INBOUND`], and plans their correction.
+    /// Plans the changes that restore each subnet's `CNM-IN-…` chain, and that put the jump to [`INBOUND`] in its
+    /// correct place in `FORWARD`.
     pub(crate) fn correct(
         &self,
         tables: &mut Tables<'_>,
@@ -110,7 +112,8 @@ impl Forward {
             // Ignore these rules in the comparison, because rewriting the chain would open the ports to everyone.
             let accepting = existing.iter().filter(|listed| listed.rule.target != Some(Target::Return));
             let has_rules = accepting.map(|listed| &listed.rule).eq(&rules);
-            // The use count is the number of the chain's rules plus the jumps to the chain.
+            // The kernel's use count of a chain is its number of rules plus the number of jumps to it. So a count above
+            // the number of rules proves that a jump exists.
             let has_jump = tables.count_uses(FILTER, &chain)? > existing.len();
             if !has_rules || !has_jump {
                 correction.differences.push(format!("{subject} is missing or differs"));
@@ -163,12 +166,13 @@ impl Forward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // A chain from 0.3.0 already opens all ports except the ones that ufw allows only from certain sources. A
-            // second chain would open those ports to everyone.
+            // Keep using the subnet's chain from cnm 0.3.0. That chain accepts connections, but skips the ports that
+            // ufw restricts to certain sources. A new chain would open the restricted ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
-            // COMPAT(0.3.0): without `acceptPublishedPorts`, ufw decides. But ports that 0.3.0 has opened stay open
-            // until `cnm upgrade` has chosen the host's setting.
+            // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.
+            // COMPAT(0.3.0): that release opened published ports despite ufw. Keep its rules until `cnm upgrade` has
+            // chosen the host's `acceptPublishedPorts`.
             None if has_ufw => !existing.is_empty() && is_settings_upgrade_pending(),
             None => true,
         })
@@ -195,13 +199,14 @@ impl Forward {
     }
 }
 
-/// Whether the host's settings forbid rules in the table `filter` of iptables.
+/// Whether cnm's firewall settings on this host forbid cnm to add rules to the iptables table `filter`.
 pub(crate) fn is_forbidden(family: Family) -> Result<bool, KernelError> {
     Ok(FirewallSettings::read()?.allows_rules_in(&nft_table(family, FILTER)) == Some(false))
 }
 
-/// Whether ufw is active in this variant of iptables. For IPv6, ufw's IPv4 chain counts, too: with `IPV6=no`, ufw sets
-/// the IPv6 policy but creates no IPv6 chain.
+/// Whether ufw is active in the iptables variant (legacy or nft) that `tables` reads.
+///
+/// For IPv6, this also looks for ufw's IPv4 chain: with `IPV6=no`, ufw sets the IPv6 policy but creates no IPv6 chain.
 pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<bool, KernelError> {
     // Check the IPv6 chain, too: while ufw is stopping, that chain still exists after the IPv4 chain is deleted.
     if family.is_v6() && tables.has_chain(FILTER, UFW6_CHAIN)? {

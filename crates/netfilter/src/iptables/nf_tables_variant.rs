@@ -153,7 +153,7 @@ pub(crate) fn list_rules(
 #[derive(Debug)]
 struct Parser<'a> {
     family: Family,
-    /// What the first register contains.
+    /// The packet field or metadata that the rule has last loaded into the first nf_tables register.
     loaded: Option<Selector>,
     mask: Option<&'a [u8]>,
     rule: Rule,

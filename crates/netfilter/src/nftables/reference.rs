@@ -21,7 +21,7 @@ const PORTS: [Table; 2] = [
 /// The chains of [`PORTS`] in which the comment of a rule is the container id.
 const PORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
-/// Returns the steps that delete the rules of a chain that `select` selects by their comment.
+/// Returns the transaction steps that delete each rule of `chain` for whose comment `select` returns true.
 fn delete_rules(
     nft: &mut Nft,
     table: Table,

@@ -18,7 +18,7 @@ use crate::nftables::definition::{
 use crate::nftables::port_maps::published_ports;
 use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 
-/// Maps a bridge to its chain for IPv4 packets to the bridge.
+/// Maps an IPv4 packet's output bridge to the chain that enforces the bridge's gateway mode.
 static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);
 static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
 

@@ -6,7 +6,7 @@
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
-/// Maps a bridge of an overlay to its chain, for packets from the bridge.
+/// Maps a packet's input bridge to the chain that keeps this overlay's packets out of other overlays.
 static FROM: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
 static TO: Set = set("overlays", &[DataType::Ifname]);

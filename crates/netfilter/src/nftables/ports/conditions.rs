@@ -14,7 +14,7 @@ use crate::nftables::port_maps::CONDITIONAL;
 use crate::wire::{Nft, Request, Step};
 use system::programs;
 
-/// Returns the chain with the ports of an attachment.
+/// Returns the name of the chain with the DNAT rules for an attachment's published ports.
 pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
 }
@@ -23,7 +23,7 @@ fn conditional<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication> {
     publications.iter().copied().filter(|publication| !publication.conditions.is_empty()).collect()
 }
 
-/// Publishes the ports that have conditions. The chain [`CONDITIONAL`] must exist.
+/// Publishes the ports that portmap's `conditionsV4` or `conditionsV6` restrict. The chain [`CONDITIONAL`] must exist.
 pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
     let publications = conditional(publications);
     if publications.is_empty() {
@@ -76,7 +76,7 @@ fn rules(owner: &Owner, publication: &Publication) -> String {
     text
 }
 
-/// Returns the handles of the rules that jump to an attachment's ports.
+/// Returns the handles of the rules that jump to the chain with an attachment's DNAT rules.
 fn jump_handles(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<u64>, KernelError> {
     let rules = nft.rules(INET, CONDITIONAL)?.into_iter();
     Ok(rules.filter(|rule| OwnerTag::read(&rule.comment).as_ref() == Some(tag)).map(|rule| rule.handle).collect())
@@ -97,7 +97,8 @@ pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
     })
 }
 
-/// Returns a message if rules are missing.
+/// Checks the rules of an attachment's ports that are published with `conditionsV4` or `conditionsV6`. Returns a
+/// message if a DNAT rule, or a jump to the DNAT rules, is missing.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
     let publications = conditional(publications);
     let chain = chain_name(&owner.tag());
