@@ -17,15 +17,18 @@ use crate::cluster::definitions::{self, definition};
 use crate::new_network::{Conflist, Driver, NewNetwork};
 use crate::store;
 
-/// Returns the configurations of all networks. An overlay that several engines share appears once for each engine.
+/// Returns the configurations of all networks. If several of `cnm`, podman and Docker define the same overlay, each of
+/// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    // `content` has the first network of each name. `hidden` has podman's and Docker's further networks of these names.
+    // `content` has one network of each name. `hidden` has the podman and Docker networks whose name is already in
+    // `content`.
     let (content, mut hidden) = store::read_with_hidden(runtime)?;
     hidden.retain(|network| content.networks.iter().any(|first| is_same_overlay(first, network)));
     Ok([content.networks, hidden].concat())
 }
 
-/// Returns the name of another engine on this host that has the same overlay.
+/// Returns "podman", "Docker" or "cnm" if that program also defines the overlay `network` on this host. The program
+/// that `network` itself comes from does not count.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
     if definition(network).is_none() {
         return Ok(None);

@@ -13,7 +13,8 @@ use system::file::{self, Access, Durability};
 use crate::cluster::definitions;
 use crate::engines::multi_engine;
 
-/// The directory of the copies. Each file has a CNI configuration, and is named after its network.
+/// The directory in which cnm keeps a copy of each podman overlay's CNI configuration. Each file is named after its
+/// network.
 const DIRECTORY: &str = "/var/lib/cnm/podman";
 
 fn path(network: &str) -> PathBuf {
@@ -35,8 +36,8 @@ pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// Returns the saved copies whose network was removed, or was recreated with other settings. `overlays` lists podman's
 /// current overlays.
 pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    // The copies describe root's networks. With rootless podman, `overlays` lacks these networks, so every copy would
-    // look outdated.
+    // The saved configurations belong to root's podman networks. Rootless podman does not see these networks, so they
+    // would all seem to be removed.
     if is_rootless_podman() {
         return Vec::new();
     }
@@ -53,7 +54,7 @@ pub(crate) fn outdated(runtime: &Runtime, overlays: &[NetworkConfig]) -> Vec<Net
     copies
 }
 
-/// Whether the copy of a network exists and is up to date.
+/// Whether cnm's saved copy of a podman network's configuration exists and is up to date.
 pub(crate) fn is_saved(network: &NetworkConfig) -> bool {
     fs::read(path(&network.name)).is_ok_and(|bytes| bytes == network.bytes)
 }

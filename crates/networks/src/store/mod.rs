@@ -52,7 +52,8 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
     Ok((content, hidden))
 }
 
-/// Like [`needed_network`], but also finds networks that are known only from their containers' saved [`results`].
+/// Returns the network with this name or id. Unlike [`needed_network`], also finds a network that has no configuration
+/// file, from its containers' saved CNI [`results`].
 pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
     // A runtime's network may have the name of a built-in network, like nerdctl's `bridge`, and then takes precedence.
@@ -70,13 +71,14 @@ pub fn network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error
     network_or_advice(runtime, argument, LIST_ADVICE)
 }
 
-/// Like [`network`], but searches `known` first, so that a command with many arguments does not reread all files.
+/// Returns the network with this name or id. Searches `known` first, so that a command with many arguments does not
+/// reread all configuration files.
 pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str) -> Result<NetworkConfig, Error> {
     find(runtime, known, argument).map_or_else(|| network(runtime, argument), |network| Ok(network.clone()))
 }
 
-/// Like [`network`], but the error may suggest `cnm network create`. For commands that use a network rather than remove
-/// it.
+/// Returns the network with this name or id. If there is none, the error may suggest `cnm network create`, so commands
+/// that remove a network call [`network`] instead.
 pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);

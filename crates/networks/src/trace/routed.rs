@@ -43,7 +43,8 @@ pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment)
     routed.collect()
 }
 
-/// Returns why a packet that the host sends to the link with the index `output` cannot reach a container.
+/// Checks that the host's link with the index `output` leads to the container of `attachment`. If it does not, returns
+/// the reason.
 pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: u32) -> Option<Cause> {
     let veth = find_veth(host, attachment)?;
     let output = host.links.get(&output)?;

@@ -18,11 +18,11 @@ const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
 /// The initial delay before the watcher reacts again to a kind of event after which it found nothing to repair. The
 /// delay doubles each time that this happens.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The longest delay before the watcher reacts to a recurring harmless event. If rounds are slow,
-/// `BACK_OFF_PER_ROUND_DURATION` raises this limit.
+/// The longest delay before the watcher reacts to a recurring event after which it finds nothing to repair. If checking
+/// the containers is slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// If a round of checks takes long, the delay for a recurring harmless event may grow to this multiple of the round's
-/// duration. Needless checks then take about 2 % of the time.
+/// Keeps needless checks at about 2 % of the time. If an event keeps triggering checks that find nothing to repair, the
+/// pause between them may grow to this multiple of their duration.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
@@ -30,7 +30,7 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often all containers are checked.
 const FULL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How a round of the watcher has ended.
+/// The outcome of a round: one pass in which `cnm repair --watch` checks and repairs containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RoundOutcome {
     /// The round was skipped, because no container needed a check.
@@ -53,7 +53,7 @@ pub(super) struct Schedule {
     /// The kinds of events that occurred since the last round, each with the time of its first occurrence.
     events: BTreeMap<String, Instant>,
     last_event: Instant,
-    /// The current back-offs, by the kind of event.
+    /// The current delay for each kind of event that has recently triggered checks without leading to a repair.
     back_offs: BTreeMap<String, BackOff>,
     next_sample_check: Instant,
     pub(super) next_full_check: Instant,
@@ -80,7 +80,8 @@ impl Schedule {
         self.last_event = now;
     }
 
-    /// Returns when the next round is due. `retry` is the time of the next retry of a failed repair.
+    /// Returns when the watcher must next check the containers. `retry` is the time of the next retry of a failed
+    /// repair.
     pub(super) fn next_round(&self, retry: Option<Instant>) -> Instant {
         let mut next_round = self.next_sample_check.min(self.next_full_check);
         if let Some(retry) = retry {
