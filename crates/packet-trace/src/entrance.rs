@@ -36,7 +36,8 @@ impl<'a> Entrance<'a> {
         let of_device = Vec::from_iter(entries.iter().filter(|listed| listed.link == device.index).copied());
         let sender = find_neighbour(&of_device, next_hop);
 
-        // A port of a VLAN-aware bridge may expect tagged frames, so there the packet arrives at the bridge itself.
+        // Find the bridge port at which to inject the packet. With VLAN filtering, a port may expect tagged frames, so
+        // choose no port and inject at the bridge itself.
         let mut port = None;
         if let (Some(mac), LinkKind::Bridge { vlan_filtering: false }) = (sender, &device.kind) {
             let learned = entries.iter().filter(|listed| listed.entry == Entry::Port { mac });

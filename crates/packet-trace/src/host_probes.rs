@@ -25,10 +25,10 @@ use crate::sender::find_uplink;
 use crate::session::Session;
 use crate::steps::describe_redirection;
 
-/// How long to wait for further events of a probe before it counts as vanished. The kernel normally handles the whole
-/// probe within the system call that injects it.
+/// How long to wait for a test packet's next trace event before the packet counts as lost. The wait is short, because
+/// the kernel normally processes the packet within the system call that injects it.
 const TIMEOUT: Duration = Duration::from_millis(15);
-/// How long to wait for the first event of a probe, which another CPU may handle.
+/// How long to wait for a test packet's first trace event. The event can be late if another CPU processes the packet.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the host does with a probe.
@@ -50,8 +50,8 @@ pub enum Observation {
 /// Sends probes through the host's firewalls, one after the other.
 pub struct HostProbes<'a> {
     host: &'a Namespace,
-    /// This field is declared before `session`, so that it is dropped first. The session's rules keep the probes inside
-    /// the host, and must outlive the injector.
+    /// Injects the test packets. It is declared before `session`, so that Rust drops it first: the session's nftables
+    /// rules must keep test packets from leaving the host as long as the injector exists.
     injector: Injector,
     session: Session<'a>,
     /// The host's neighbour and FDB entries.
@@ -142,21 +142,25 @@ impl<'a> HostProbes<'a> {
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
         let lost = self.probe_reply(container, probe, exit);
-        // The deletion fails if the connection has expired or was flushed. Then the loss of the reply proves nothing.
+        // Deleting the conntrack entry fails if the entry has expired or was flushed during the test. A firewall may
+        // then have dropped the reply only because the entry was missing, so report no fault.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
         if is_conclusive { lost } else { Ok(None) }
     }
 
-    /// Injects the reply to a request that would have left the host at `exit`. Returns why the reply is lost.
+    /// Simulates a remote machine's reply to a container's test packet. `exit` has that packet's output link and its
+    /// headers after NAT. Returns why the reply does not reach the container, if it is lost.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // Repeat the request, so that rules can set their `ct mark` on the conntrack entry that the caller has created.
+        // Send the test packet again, because its conntrack entry did not exist the first time. Firewall rules can then
+        // set their `ct mark` on the entry.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
         let uplink = Entrance::of_machine(self.host, &self.entries, device, probe.destination.ip())?;
         let path = self.inject(uplink, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
-        // A reply in the input hook has not matched the conntrack entry that the caller has created. That proves no
-        // fault: the entry is in the default zone, and the host may track real connections in another zone.
+        // If the reply goes to the host itself (input hook), it has not matched the conntrack entry that
+        // `probe_outbound` has created. Real connections may still work: that entry is in the default conntrack zone,
+        // and the host may use another zone.
         if path.iter().any(|hop| hop.is_at(Layer::Ip, HookPoint::Input, Position::First)) {
             return Ok(Some(Cause::new(
                 CauseKind::Unknown,

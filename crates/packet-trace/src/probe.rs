@@ -29,7 +29,7 @@ const DNS_ID: u32 = 8;
 const DNS_FLAGS: u32 = 10;
 const DNS_ADDITIONAL_COUNT: usize = 18;
 const DNS_FIRST_LABEL: u32 = 21;
-/// The IP packet inside a VXLAN packet, after the headers of UDP, VXLAN and Ethernet.
+/// The offset of the inner IP packet in a VXLAN packet: the length of the UDP, VXLAN and Ethernet headers.
 const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
 
 /// The first byte of the flags in a recursive DNS query, and in its response.
@@ -63,15 +63,15 @@ pub(crate) enum Role {
     Reply,
     /// An ICMP error about the request.
     Error,
-    /// A TCP reset or an ICMP error in response to the reply.
+    /// A TCP reset or an ICMP error that rejects the server's reply to the test packet.
     Abort,
 }
 
-/// A pattern by which the tracer recognises packets, and the role of these packets, such as request or reply.
+/// A byte pattern that identifies one kind of traced packet, such as the test packet or its reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Signature {
     pub(crate) role: Role,
-    /// Whether the pattern matches the VXLAN packet around the packet with this role.
+    /// Whether `pattern` matches the packet in its VXLAN encapsulation, rather than the plain packet.
     pub(crate) is_tunnelled: bool,
     pub(crate) pattern: Pattern,
 }
@@ -84,8 +84,10 @@ pub(crate) struct Probe {
     pub(crate) destination: SocketAddr,
     /// The random value by which the trace recognises this packet and its reply, even after NAT.
     pub(crate) id: u32,
-    /// Distinguishes TCP and UDP probes that have the same id. A UDP probe carries the number as DNS's count of
-    /// additional records, so the query is valid only with the number 0.
+    /// A serial number that distinguishes TCP and UDP test packets with the same `id`.
+    ///
+    /// A UDP test packet is a DNS query, and stores this number in the header field ARCOUNT. The query has no
+    /// additional records, so it is valid DNS only if the number is 0.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,
@@ -139,7 +141,7 @@ impl Probe {
         Some(Connection { protocol, source: self.source, destination: self.destination })
     }
 
-    /// Whether a traced packet has the `number` of this probe.
+    /// Whether the `headers` of a traced packet contain this test packet's serial number (`number`).
     pub(crate) fn has_number_of(&self, headers: &Headers) -> bool {
         let offset = if self.protocol == Protocol::Tcp { TCP_WINDOW } else { DNS_ADDITIONAL_COUNT };
         headers.transport[offset..offset + 2] == self.encoded_number()
@@ -159,7 +161,8 @@ impl Probe {
                 pattern(self.icmp(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
             }
         };
-        // The patterns of UDP and ICMP replies also match the request, so the request's pattern must come first.
+        // For UDP and ICMP, the reply's pattern also matches the request. So `signatures` must list the request's
+        // pattern before this one.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
             Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id())]),
@@ -189,7 +192,8 @@ impl Probe {
         signatures
     }
 
-    /// Returns the pattern of a packet of `protocol` that contains an IP packet with the pattern `inner` at `offset`.
+    /// Returns a pattern for an ICMP error or a VXLAN packet that carries an IP packet matching `inner`. That IP packet
+    /// begins `offset` bytes after the start of the outer transport header.
     fn enclose(&self, inner: &Pattern, protocol: u8, offset: u32) -> Pattern {
         let start = offset + u32::from(self.ip_header_length());
         pattern(protocol, inner.fields.iter().map(|(offset, bytes)| (start + offset, bytes.clone())))
@@ -236,7 +240,8 @@ impl Probe {
         number.to_be_bytes()
     }
 
-    /// Returns the DNS message id. A forwarding DNS server chooses another id, so its own query is not traced.
+    /// Returns the message id of the test packet's DNS query. A DNS server that forwards the query chooses a new id, so
+    /// the trace does not follow the forwarded query.
     fn dns_id(&self) -> Vec<u8> {
         self.id.to_be_bytes()[..2].to_vec()
     }

@@ -27,7 +27,8 @@ pub(crate) struct Session<'a> {
 struct TracedNamespace<'a> {
     namespace: &'a Namespace,
     tracer: Tracer,
-    /// Each event with the index of its packet's signature.
+    /// The trace events of this namespace. The number is an index into `Session::signatures`, and says which kind of
+    /// packet has caused the event.
     events: Vec<(usize, Event)>,
 }
 
@@ -36,7 +37,8 @@ impl<'a> Session<'a> {
         Self { signatures, traced: Vec::new(), blind: Vec::new() }
     }
 
-    /// Begins to trace a network namespace. `stop` says where the tracer drops the packets of each signature.
+    /// Begins to trace a network namespace. For each kind of packet (`Signature`), `stop` says where the trace's
+    /// temporary nftables rules drop it.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
@@ -58,8 +60,8 @@ impl<'a> Session<'a> {
     /// They would go to a machine that has never sent that packet.
     pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
-            // Ignore the error of a kernel without the egress hook. An answer may then leave, which is harmless: its
-            // receiver knows no such connection, and discards it.
+            // Ignore the error of a kernel without the egress hook. A TCP reset or ICMP error may then leave the link.
+            // That is harmless: the receiver knows no such connection, and discards the packet.
             let _ = traced.tracer.stop_at_egress(&link.name);
         }
     }
@@ -71,8 +73,8 @@ impl<'a> Session<'a> {
             let remaining = deadline.saturating_duration_since(Instant::now());
             self.read()?;
             if is_done(self) {
-                // Read once more. The namespaces are read in turn, so the packet may have passed one of them just after
-                // that namespace was read.
+                // Read the trace events once more. The namespaces are read one after another, so the packet may have
+                // caused more events in a namespace that was already read.
                 return self.read().map(|()| true);
             }
             if remaining.is_zero() {
@@ -98,7 +100,8 @@ impl<'a> Session<'a> {
         self.traced.iter_mut().for_each(|traced| traced.events.clear());
     }
 
-    /// Returns the hops of the packet with this role, in order.
+    /// Returns the netfilter hooks at which a packet was seen, in order. `role` selects the packet, such as the request
+    /// or the reply.
     ///
     /// Events have no timestamps, so the namespaces are put in the order in which every packet passes them: the sending
     /// container, the host, the receiving container.

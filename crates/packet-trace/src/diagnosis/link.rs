@@ -18,8 +18,8 @@ use crate::report::{Cause, CauseKind};
 /// A link and its network namespace.
 type Interface<'a> = (&'a Namespace, &'a Link);
 
-/// Explains why a packet has not reached the next network namespace. `last` is the last hop of `path`, and the first
-/// of the `namespaces` is the host.
+/// Explains why a packet has not reached the next network namespace. `path` lists the netfilter hooks at which the
+/// packet was seen, and ends with `last`. `namespaces[0]` is the host.
 pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace]) -> Result<Cause, Error> {
     let host = namespaces[0];
     let headers = last.checkpoint.headers;
@@ -38,8 +38,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
         return Ok(cause);
     }
 
-    // Only the hop in the bridge's postrouting hook names the output port of a bridged frame. Search the last three
-    // hops, because `br_netfilter` adds two more after that hop.
+    // Find the bridge port by which the frame has left. Only the bridge's postrouting hook reports that port. Search
+    // the last three entries of `path`, because `br_netfilter` adds two entries after that hook.
     let at_port =
         path.iter().rev().take(3).find(|hop| hop.is_at(Layer::Bridge, HookPoint::Postrouting, Position::Last));
     let checkpoint = at_port.unwrap_or(last).checkpoint;
@@ -75,7 +75,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     Ok(Cause::new(CauseKind::Unknown, text))
 }
 
-/// Examines the sender's and the receiver's interface, and the veths, bridge and tunnel between them.
+/// Looks for a link that cannot carry a packet of `length` bytes. Examines the sender's and the receiver's interface
+/// (`ends`), and the veths, bridge and tunnel between them.
 fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u32) -> Option<Cause> {
     let mut interfaces = Vec::from_iter(ends.into_iter().flatten());
     let mut ports = Vec::new();

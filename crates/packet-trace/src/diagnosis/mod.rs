@@ -36,7 +36,7 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) send_error: Option<io::Error>,
     pub(crate) request: Vec<Hop<'a>>,
     pub(crate) reply: Vec<Hop<'a>>,
-    /// The hops of an ICMP error about the request.
+    /// The netfilter hooks at which an ICMP error about the test packet was seen.
     pub(crate) error: Vec<Hop<'a>>,
 }
 
@@ -167,7 +167,7 @@ impl<'a> Diagnosis<'a> {
         Ok(Cause::new(CauseKind::Untraced, format!("{} cannot send the packet: {error}", self.origin.name)))
     }
 
-    /// Explains a TCP reset or an ICMP error from a place that is not traced.
+    /// Explains a TCP reset or an ICMP error whose sender is not traced, such as another machine.
     fn explain_answer(&self) -> Option<Cause> {
         let Some(reset) = self.find_reset() else { return self.explain_icmp_error() };
         let server = reset.checkpoint.headers.source;

@@ -13,7 +13,8 @@ use crate::path::Hop;
 use crate::probe::Protocol;
 use crate::report::{Cause, CauseKind};
 
-/// Explains why the namespace of `hop` has not accepted a packet that has passed its firewall.
+/// Explains why no server has accepted a packet that has passed the destination's firewall. `hop` is where the packet
+/// was last seen.
 pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
     let namespace = hop.namespace;
     let place = namespace.place();
