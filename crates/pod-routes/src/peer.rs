@@ -29,7 +29,8 @@ pub enum Path {
 pub struct Peer {
     /// The address of the peer's end of the tunnel. `None` if the peer cannot be reached.
     pub address: Option<IpAddr>,
-    /// The peer's `podCIDRs` and their paths, for the address families in which this node has pods.
+    /// The peer's `podCIDRs`, each with how it is reached (tunnel or direct route). Lists only the address families in
+    /// which this node has pods.
     pub routes: Vec<(IpNet, Path)>,
     /// The address that kubelet reports for the peer. It differs from `address` if an annotation overrides it.
     reported_address: Option<IpAddr>,
@@ -127,7 +128,8 @@ fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family
     is_same_link.then(|| remote.addr())
 }
 
-/// Checks the addresses of two nodes. `tunnel_address` is the remote node's address in the tunnel's family.
+/// Returns a problem if the addresses of two nodes keep them from connecting, for example because both have the same
+/// address. `tunnel_address` is the remote node's end of the tunnel.
 fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address: Option<IpAddr>) -> Option<Problem> {
     if let Some(address) = tunnel_address
         && local.annotated_address() == Some(address)

@@ -44,13 +44,14 @@ pub fn has_namespace_list() -> bool {
     Path::new(NAMESPACES).exists()
 }
 
-/// Whether the list of namespaces was written after [`mark_outdated`].
+/// Whether the list of Kubernetes namespaces with NetworkPolicies is up to date: it was written after the last call of
+/// [`mark_outdated`].
 #[must_use]
 pub fn is_list_current() -> bool {
     Path::new(NAMESPACES).join(COMPLETE).exists()
 }
 
-/// Deletes the rules of all policies and the list of namespaces.
+/// Deletes the firewall rules of all NetworkPolicies, and the list of Kubernetes namespaces that have policies.
 pub fn remove() -> anyhow::Result<()> {
     if Path::new(NAMESPACES).exists() {
         fs::remove_dir_all(NAMESPACES).with_context(|| format!("delete {NAMESPACES}"))?;

@@ -66,7 +66,8 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
-    /// The subnets of all pods, as last computed or restored. They include the `podCIDRs` of deleted nodes.
+    /// The subnets that contain all pods of the cluster, and get `unreachable` routes. They still cover the `podCIDRs`
+    /// of deleted nodes.
     pod_subnets: Vec<IpNet>,
     installed_pod_cidrs: Vec<IpNet>,
     wiring: Option<Wiring>,
@@ -89,7 +90,7 @@ pub struct Wiring {
     pub pod_cidrs: Vec<IpNet>,
     /// The MTU of this node's pods.
     pub mtu: u32,
-    /// The value that this node's annotation must have.
+    /// The wanted content of cnm's annotation on this Node, from which other nodes learn how to reach it.
     pub advertisement: Advertisement,
     /// The other nodes with cnm, by name.
     pub peers: BTreeMap<String, Peer>,
@@ -190,7 +191,8 @@ impl Router {
         self.wiring = None;
     }
 
-    /// Adds or changes one node, or deletes it if `node` is `None`. Usually only that node's entries change.
+    /// Adds or changes one node, or deletes it if `node` is `None`. Usually this changes only the routes and tunnel
+    /// entries that lead to that node.
     pub fn update(&mut self, name: &str, node: Option<Node>) -> Update {
         if self.nodes.get(name) == node.as_ref() && self.wiring.is_some() {
             return Update::Done;
@@ -340,8 +342,9 @@ impl Router {
         }
         let is_behind_nat = local.annotated_address().is_some_and(|address| address != uplink.source);
         match mode {
-            // Advertise no addresses, so that the other nodes use the tunnel. They take a common subnet for a common
-            // link, but nodes behind different NAT gateways may have the same private subnet.
+            // Advertise no addresses, so that the other nodes use the tunnel. Two nodes that advertise the same subnet
+            // would route to each other directly. That fails if they are in separate private networks that happen to
+            // use the same subnet.
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
             Mode::Wireguard => advertisement.public_key = Some(device::public_key(self.settings.port())?),
@@ -450,7 +453,8 @@ fn check_pod_cidrs(
     for &pod_cidr in &local.pod_cidrs {
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
-        // COMPAT(0.3.0): that release accepted a podCIDR inside a wider LAN, and such clusters work.
+        // COMPAT(0.3.0): that release accepted a podCIDR that is part of a larger LAN subnet. Such clusters work, so
+        // only warn if the node's CNI configuration already has this podCIDR.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
             problems.push(overlap.to_warning());
             continue;
