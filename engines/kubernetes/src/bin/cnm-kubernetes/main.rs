@@ -49,8 +49,8 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["run"] => run(&settings()?).await,
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
-        // COMPAT(0.2.0): the manifest of that release has two containers, which run `agent` and `network`. In the mode
-        // `overlay`, `run` also starts `agent` as a child process.
+        // COMPAT(0.2.0): that release's DaemonSet has two containers, which call the subcommands `agent` and `network`.
+        // The subcommand `run` needs `agent`, too: it starts it as a child process in the mode `overlay`.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;

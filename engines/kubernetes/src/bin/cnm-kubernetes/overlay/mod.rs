@@ -39,7 +39,7 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
         return Ok(None);
     }
     let installed = files::installed();
-    // A node that already has the overlay keeps it.
+    // If the node's installed CNI configuration is for the mode `overlay`, stay in that mode.
     if let Some(current) = installed.as_ref().and_then(settings_of) {
         return Ok(settings.overlay(Some(current)));
     }
@@ -75,7 +75,8 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     of_cluster(settings, &nodes)
 }
 
-/// Starts `agent` as a child process, and does the work of `network` in this process, until SIGTERM.
+/// Runs the mode `overlay` until SIGTERM. Starts `cnm-kubernetes agent` as a child process, and does the work of
+/// `cnm-kubernetes network` in this process.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of 0.2.0 until MODE is set");
     if !settings.unmasqueraded.is_empty() {
@@ -110,7 +111,7 @@ async fn report_policies(thread: PolicyThread) {
     }
 }
 
-/// Keeps this node's annotation up to date. New nodes take the overlay's settings from it.
+/// Keeps the overlay's settings in cnm's annotation on this Node up to date. New nodes read the settings from there.
 async fn advertise(client: Client, name: String, advertisement: Advertisement) {
     let mut events = api::watch_nodes(&client, Some(&name));
     let mut failure = LastFailure::default();
