@@ -20,7 +20,7 @@ use crate::socket::{leases_directory, lock, log_file};
 /// How long the plugin waits for the daemon's response. This is longer than the daemon's default DHCP timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The plugin's side of the daemon's socket.
+/// The client through which the `dhcp` plugin sends requests to `dhcp daemon`.
 pub(crate) struct DaemonClient<'a> {
     pub(crate) socket: &'a Path,
     /// The value of `CNI_PATH`, in which the daemon's binary is searched.

@@ -24,7 +24,8 @@ struct LeaseFile {
     container: String,
     ifname: String,
     netns: String,
-    /// The inode of the network namespace, which reveals that the path `netns` was reused.
+    /// The inode of the container's network namespace. If the path `netns` later has another inode, the path belongs to
+    /// another namespace.
     inode: u64,
     /// The index of the container's interface.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,7 +60,7 @@ struct LeaseFile {
     former: Option<SavedFormer>,
 }
 
-/// The serialized form of a [`FormerConfig`].
+/// The JSON form of the address and routes that an interface had before its lease ended or changed.
 #[derive(Serialize, Deserialize)]
 struct SavedFormer {
     address: Ipv4Addr,
@@ -74,7 +75,7 @@ struct SavedFormer {
 #[serde(transparent)]
 struct SavedRoute(#[serde(with = "RouteKeys")] Route);
 
-/// The keys of a [`SavedRoute`].
+/// The JSON keys of a route in a lease file.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Route")]
 struct RouteKeys {

@@ -106,8 +106,8 @@ impl Leases {
         (rlim_t::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
     }
 
-    /// Locks an attachment's slot for a request, and calls `change`. Cancels a worker thread's DHCP exchange for that
-    /// slot.
+    /// Locks an attachment's entry in the lease table, and calls `change` on the entry. If a background renewal holds
+    /// the lock while it waits for a DHCP server, that renewal is cancelled.
     fn write<T>(&self, attachment: &LeaseOwner, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
         slot.has_waiting_request.store(true, Ordering::SeqCst);
@@ -120,7 +120,7 @@ impl Leases {
         outcome
     }
 
-    /// Forgets a slot that has no lease, unless another thread waits for it.
+    /// Removes an attachment's entry from the lease table, if the entry has no lease and no other thread uses it.
     fn remove_if_unused(&self, attachment: &LeaseOwner, slot: Arc<Slot>) {
         let mut slots = locked(&self.slots);
         drop(slot);
@@ -256,8 +256,8 @@ impl Leases {
         self.check(attachment)
     }
 
-    /// Recreates a lost lease from the address in a REPAIR request. The lease is unconfirmed until a server
-    /// acknowledges it.
+    /// Recreates a lease that the daemon has no record of, from the container's address in a REPAIR request. The lease
+    /// is unconfirmed until a DHCP server acknowledges it.
     fn assume_lease(&self, request: &RepairRequest) -> Result<Renewal, Error> {
         let target = self.open_target(&request.lease)?;
         let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
