@@ -45,8 +45,8 @@ A card with a driver for DPDK stays where it is, and with DPDKMode: true every d
             Command::Add | Command::Check | Command::Status => Some(Device::of_request(request)?),
             Command::Del | Command::Gc | Command::Version => None,
         };
-        // For a PCI device, the bound kernel driver shows whether DPDK is used. `DPDKMode` counts only for other
-        // devices.
+        // Decide whether a DPDK program drives the device. For a PCI device, its kernel driver shows this. For any
+        // other device, the configuration key `DPDKMode` decides.
         let wants_no_interface = request.conf().flag("DPDKMode")?;
         let is_driven_by_program =
             device.as_ref().is_some_and(|device| device.is_driven_by_program().unwrap_or(wants_no_interface));
