@@ -39,8 +39,8 @@ pub(crate) struct Health {
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever responded. As long as queries from a container's network namespace have never got a
-    /// response, `Handler` may also send them from the host's namespace.
+    /// Whether the upstream server has ever responded. Until a server has responded to a query from a container's
+    /// network namespace, the resolver may also query it from the host's namespace.
     pub(crate) is_reachable: Cell<bool>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Attempt {
     pub(crate) health: Rc<Health>,
 }
 
-/// An attempt whose query was sent.
+/// A query that was sent to an upstream server, and has no response yet.
 struct Pending {
     attempt: Attempt,
     sent: Instant,
@@ -90,7 +90,8 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
     let mut nxdomain: Option<Fallback> = None;
     let mut failure: Option<Fallback> = None;
     loop {
-        // After NXDOMAIN, no further server is queried. Only the servers that are already queried can override it.
+        // Once a server has responded with NXDOMAIN, query no further servers. A response to a query that was already
+        // sent can still replace the NXDOMAIN.
         let asks_next = nxdomain.is_none() && unsent.peek().is_some();
         // Choose how long to wait for the pending servers:
         // - If another server can be queried, until that query is due.
@@ -119,8 +120,10 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
     }
 }
 
-/// Waits until an exchange finishes, removes it from `pending`, and returns its server's rank and its result. Returns
-/// `None` at the deadline, or at once if there is no deadline.
+/// Waits until one of the `pending` queries finishes, and removes it. Returns the server's position in the upstream
+/// list, and the query's result.
+///
+/// Returns `None` at the deadline, or at once if there is no deadline.
 async fn next_result(pending: &mut Vec<Pending>, deadline: Option<Instant>) -> Option<(usize, io::Result<Vec<u8>>)> {
     let first_result = poll_fn(|context| {
         for (position, server) in pending.iter_mut().enumerate() {

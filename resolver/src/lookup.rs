@@ -13,7 +13,8 @@ use crate::network::{Address, NetworkIndex};
 pub(crate) enum Lookup {
     /// The complete response for the client. No upstream server is needed.
     Response(Vec<u8>),
-    /// The name exists in a container network, but an upstream server may have records of the requested type.
+    /// The name exists in a container network, but has no records of the requested type there. An upstream server may
+    /// have such records, for example MX.
     OtherRecords,
     /// Only an upstream server can know the name.
     Unknown,

@@ -9,7 +9,7 @@ use nix::sys::prctl;
 const NEEDED: [Capability; 5] = [
     // To enter network namespaces.
     Capability::CAP_SYS_ADMIN,
-    // To redirect queries.
+    // To redirect containers' DNS queries to the resolver.
     Capability::CAP_NET_ADMIN,
     // To bind ports below 1024.
     Capability::CAP_NET_BIND_SERVICE,
