@@ -77,8 +77,10 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
     })
 }
 
-/// Formats Docker's `IPRange`, like `10.7.0.128/25` or `10.7.0.20-10.7.0.99`, if containers get addresses from only a
-/// part of the subnet. `lowest` and `highest` are the subnet's first and last `host-local` range.
+/// Formats Docker's `IPRange`, like `10.7.0.128/25` or `10.7.0.20-10.7.0.99`. `None` if containers get addresses from
+/// the whole subnet.
+///
+/// A subnet can have several `host-local` ranges. `lowest` is the first of them, and `highest` the last.
 fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<String> {
     if lowest.start.is_none() && highest.end.is_none() {
         return None;

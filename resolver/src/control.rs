@@ -50,8 +50,8 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
     listener.set_nonblocking(true)?;
     let listener = UnixListener::from_std(listener)?;
     let sandboxes = Rc::new(RefCell::new(Sandboxes::new(directory, inherited)));
-    // Create the control socket before reading the files. A plugin that finds no socket cannot report its change, so in
-    // the opposite order a change between the two steps would be missed.
+    // Read the containers' files only after the control socket exists. Otherwise a plugin could change a file that was
+    // already read, and find no socket on which to report the change.
     for error in sandboxes.borrow_mut().update_all() {
         log::warn(format!(
             "cannot restore container DNS: {error}; `cnm status` shows whether a running container is affected"
@@ -136,7 +136,8 @@ fn watch_mounts(mounts: File) -> Arc<Notify> {
     changed
 }
 
-/// Periodically closes the sockets in deleted sandboxes that `close_unmounted` cannot detect.
+/// Periodically closes the DNS sockets in deleted sandboxes whose unmounting the resolver cannot see, as with rootless
+/// podman.
 async fn close_abandoned(sandboxes: Rc<RefCell<Sandboxes>>) {
     loop {
         sleep(PROCESSES_INTERVAL).await;

@@ -30,7 +30,8 @@ pub(crate) struct Gateways {
     /// The rules that redirect port 53 to the sockets' port, so that another DNS server can still bind port 53. `None`
     /// if the kernel has refused the rules; then the sockets bind port 53.
     redirection: Option<GatewayRedirection>,
-    /// Whether the kernel has ever accepted the rules. If so, a later error is treated as temporary.
+    /// Whether the rules that redirect port 53 have ever been installed. If so, a failure to update them is treated as
+    /// temporary.
     has_redirected: bool,
 }
 
@@ -58,7 +59,8 @@ impl Gateways {
     /// failure is only logged, because most containers use the sockets in their own sandbox.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut wanted = NetworksByGateway::new();
-        // Queries from these local containers are redirected even if another DNS server listens on port 53.
+        // The local containers of each gateway. Their queries are redirected to this resolver even if another DNS
+        // server listens on the gateway's port 53.
         let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
@@ -69,7 +71,7 @@ impl Gateways {
             }
         }
 
-        // The sockets are opened first, so that no redirected query is lost.
+        // Open the sockets before installing the rules that redirect queries to them, so that no query is lost.
         self.update_listeners(&wanted, inherited);
         let Some(redirection) = &mut self.redirection else { return };
         clients.retain(|gateway, _| self.listeners.contains_key(gateway));
@@ -77,7 +79,8 @@ impl Gateways {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
                 for (&gateway, names) in &wanted {
-                    // After an upgrade from 0.1.0, answer the queries that are queued in its sockets on port 53.
+                    // The resolver of cnm 0.1.0 listened on port 53 itself. After an upgrade, answer the queries that
+                    // still wait in the sockets inherited from it.
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
                 }
             }

@@ -32,9 +32,10 @@ pub(crate) struct FileVersion {
     inode: u64,
     size: u64,
     modified: Option<SystemTime>,
-    /// Whether the file is so new that a further change could get the same modification time, and go unnoticed. When
-    /// the file has aged, this flag turns false. The `FileVersion` then differs from the cached one, so the resolver
-    /// reads the file once more, and sees any such change.
+    /// Whether the file is so new that another write could leave its modification time unchanged.
+    ///
+    /// The flag takes part in the comparison of two `FileVersion`s. So when it turns false, the resolver rereads the
+    /// file once, and sees any such write.
     is_recent: bool,
 }
 
@@ -56,7 +57,7 @@ impl FileVersion {
     }
 }
 
-/// The container lines of one file, as they were when the network's index was last updated.
+/// The last content read from a file of container names, with the file's metadata at that time.
 #[derive(Debug, Default)]
 struct IndexedFile {
     version: Option<FileVersion>,
@@ -137,14 +138,15 @@ impl WatchedNetwork {
 
     /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
     fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
-        // Only the file's name shows whether the network is internal.
+        // A network's file is named `NAME`, or `NAME%int` if the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
         let regular_version = FileVersion::of(&regular_path);
         let internal = regular_version.is_none();
         let path = if internal { internal_path } else { regular_path };
         let version = regular_version.or_else(|| FileVersion::of(&path))?;
 
-        // After a plugin's request, always reread a recent file: it may have changed without a new modification time.
+        // Two writes in quick succession can get the same modification time. So reread a very new file whenever a
+        // plugin has reported a change (`fresh_until` is `None`).
         let may_be_hidden = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_be_hidden {
             return Some(());
@@ -153,7 +155,8 @@ impl WatchedNetwork {
         let text = fs::read_to_string(path).ok()?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
-        // 0.1.0 and earlier did not save the domain, so it is then inferred from the containers' names.
+        // cnm 0.1.0 and earlier did not save the network's DNS domain. Infer a missing domain from the containers'
+        // names.
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
@@ -181,13 +184,14 @@ impl WatchedNetwork {
         let mut deleted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            // readdir(3) can return a file twice if it is replaced meanwhile, so also look in the new `self.hosts`.
+            // Find the file's cached state. It is already in `self.hosts` if readdir(3) returns the name a second time,
+            // which can happen when the file is replaced during the listing.
             let mut file = deleted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
             file.refresh(entry.metadata().ok().as_ref().map(FileVersion::new), || entry.path(), network);
             self.hosts.insert(name, file);
         }
 
-        // A file that is replaced during the listing can also be missed, so check that the unlisted files are really
+        // readdir(3) can miss a file that is replaced during the listing, so check that each unlisted file is really
         // gone.
         for (name, mut file) in deleted {
             let path = directory.join(&name);

@@ -136,9 +136,8 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // The network is known only from a container's saved result. If cnm or one of its drivers created the network, its
-    // file was therefore deleted. Another program (`Origin::Other`) may just keep the file in a directory that cnm does
-    // not read.
+    // No configuration file was found for the network, only a container's saved result. Report the file as deleted,
+    // unless another program has created the network: its file may be in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(host, name)?;
     }

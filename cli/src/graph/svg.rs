@@ -31,13 +31,13 @@ const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bol
     path{fill:none;stroke:#818b98}.member{stroke:#0969da}.broken{stroke:#b42318;stroke-width:2}\
     path.broken{stroke-dasharray:6 4}";
 
-/// A line of text, and its class in [`STYLE`].
+/// A CSS class from [`STYLE`], and a line of text.
 type Line = (&'static str, String);
 
 /// The picture before its layout.
 struct Picture {
     graph: VisualGraph,
-    /// Each box with its class and its text.
+    /// Each box with its CSS class and its text.
     boxes: Vec<(NodeHandle, &'static str, Vec<Line>)>,
 }
 
@@ -77,8 +77,8 @@ impl Picture {
             }
         }
 
-        // Draw one box for the omitted containers of a network. Connect a network without containers to the host
-        // itself.
+        // Draw one summary box for the containers that are not shown individually. If a network has no containers, draw
+        // a line from the host to the network.
         for network in &host.networks {
             let Some(&to) = networks.get(network.name.as_str()) else { continue };
             let class = if is_cut_off(network) { "broken" } else { "member" };

@@ -42,14 +42,14 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether the sandbox path that ADD has saved takes precedence over `sandbox`. True for a CHECK or REPAIR that
-    /// covers only the host's side of the attachment.
+    /// Whether to ignore `sandbox` if ADD has already saved a network namespace path for the container. True for a
+    /// CHECK or REPAIR that is limited to the host.
     keeps_sandbox: bool,
 }
 
 impl HostDns {
-    /// Creates the DNS server handle for one plugin call. `sandbox` is the path of the container's network namespace.
-    /// With `keeps_sandbox`, a namespace path that an earlier ADD has stored for the resolver takes precedence.
+    /// Creates the handle for one plugin call. `sandbox` is the path of the container's network namespace. With
+    /// `keeps_sandbox`, it does not replace a path that an earlier ADD has saved.
     #[must_use]
     pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
@@ -112,8 +112,8 @@ impl DnsServer for HostDns {
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
         let check = if has_sockets { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
-        // Earlier releases did not always register a container's network namespace, so the resolver may have no sockets
-        // in it. Such a container queries its gateway, which works while the old DNS server listens there.
+        // A container that an earlier release connected may have no resolver sockets in its network namespace. It
+        // queries its gateway address instead. That is no fault as long as that release's DNS server listens there.
         if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
@@ -216,8 +216,8 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file: the resolver would read all networks again. Only delete the second file
-            // that may remain after the network has changed between internal and regular.
+            // Do not rewrite an unchanged file: the resolver would read all networks again. But the file's name depends
+            // on the option `internal`, so delete a stale file from before a change of that option.
             directory.remove_other_kind(name, network)?;
         } else {
             directory.write(name, network)?;

@@ -16,12 +16,12 @@ use crate::plugin_kind::PluginKind;
 use crate::runtime::{ContainerVariables, Runtime};
 use crate::sandbox::short_name;
 
-/// Whether the sandbox has an interface with the attachment's name before ADD.
+/// Whether the container already has an interface named `CNI_IFNAME` before ADD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IfnameState {
-    /// No interface has the name.
+    /// The container has no interface named `CNI_IFNAME`.
     Free,
-    /// An interface has the name, so undoing a failed ADD must not delete that interface.
+    /// The container already has an interface named `CNI_IFNAME`. Undoing a failed ADD must not delete it.
     Taken,
 }
 
@@ -40,8 +40,8 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// Code 1 if the CNI version of the network is unknown.
     pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
-        // Plugins fail if the path is a file but not a network namespace. Pass an empty path instead, which DEL
-        // accepts.
+        // Plugins fail if `CNI_NETNS` names a file that is no network namespace, as after an unmount. Pass an empty
+        // `CNI_NETNS` then, which DEL accepts.
         let netns = Path::new(&attachment.netns);
         let is_other_file = netns.exists() && !named_netns::is_namespace(netns);
         let args: Vec<String> = attachment.args.iter().map(|(key, value)| format!("{key}={value}")).collect();

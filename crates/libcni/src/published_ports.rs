@@ -41,7 +41,7 @@ pub enum Certainty {
 #[derive(Debug, Default)]
 pub(crate) struct CurrentNetworks {
     files: Option<Directory>,
-    /// The configurations in the saved results of each network, the newest first.
+    /// For each network name, the configurations with which its containers were connected, the newest first.
     saved: HashMap<String, Vec<SavedConfig>>,
 }
 
@@ -96,8 +96,9 @@ impl CurrentNetworks {
     }
 }
 
-/// Records the network's `acceptPublishedPorts` in [`APPLIED_VALUES`]. `saved_value` is the value with which the
-/// repaired container was connected. No file is created as long as both values are equal.
+/// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES`].
+///
+/// Creates no new file if the value equals `saved_value`, with which the repaired container was connected.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = setting_of(network);
     let record = record_path(network);
@@ -116,7 +117,7 @@ fn record_path(network: &NetworkConfig) -> PathBuf {
     Path::new(APPLIED_VALUES).join(name.replace('/', "_"))
 }
 
-/// Returns the configurations in the saved results of a network, the newest first.
+/// Returns the configurations with which a network's containers were connected, the newest first.
 fn read_saved(network: &str, directory: &Path, cache: &Cache) -> Vec<SavedConfig> {
     let mut attachments = cache.read_network(network).unwrap_or_default().attachments;
     attachments.sort_by_cached_key(|attachment| cache.saved_at(attachment));

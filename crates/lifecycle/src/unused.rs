@@ -29,9 +29,9 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
     let group = network_group(network);
     let uses = |link: &Link| link.group == group || is_on_created(link);
-    // cnm puts links of these kinds into a network's link group only in the namespace in which it runs. In another
-    // namespace, they belong to a nested host, such as a cluster node in a container, and do not use this host's
-    // network.
+    // A link in another namespace that has the network's link group is usually a container's interface. The kinds below
+    // are exceptions: cnm sets their group only in its own namespace. So they belong to a second cnm that runs in a
+    // container, and do not use this host's network.
     let is_of_host = |link: &Link| {
         matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
     };
@@ -54,7 +54,7 @@ pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Re
     Ok(links)
 }
 
-/// The part of [`delete_unused_links`] that needs the host lock.
+/// Deletes an unused network's links, rules and `unreachable` routes. The caller must hold the host lock.
 fn delete_under_lock(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>, Error> {
     let links = unused_links(kernel, network)?;
     if !links.is_empty() {

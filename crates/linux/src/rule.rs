@@ -68,7 +68,7 @@ pub(crate) fn list(sockets: &mut Sockets) -> Result<Vec<RoutingRule>, KernelErro
     }
 }
 
-/// Parses a rule. Returns `None` for another program's rule: only the kernel's and cnm's rules have `proto kernel`.
+/// Parses a policy routing rule. Returns `None` unless it has `proto kernel`, which cnm sets on its own rules, too.
 pub(crate) fn parse(message: &Message<'_>) -> Option<RoutingRule> {
     let (header, attributes) = message.parts(RTM_NEWRULE, HEADER)?;
     let unspecified = match header[offset::FAMILY] {

@@ -167,8 +167,8 @@ impl Cluster {
                 self.claims.remove(address);
             }
         }
-        // Drop the shared labels if no other pod uses them. Then two references remain: one in this pod, and one in
-        // `label_sets`.
+        // Pods with equal labels share one copy in `label_sets`. Delete that copy if only `label_sets` and this pod
+        // refer to it.
         if Arc::strong_count(&pod.labels) == 2 {
             self.label_sets.remove(&pod.labels);
         }
@@ -220,8 +220,8 @@ impl Cluster {
         &self.gateways
     }
 
-    /// Returns the pod that currently has `address`. For this node's pods, the sandboxes' addresses count, because the
-    /// API learns of changes only later.
+    /// Returns the pod that currently has `address`. Local pods are found by their sandboxes' actual addresses, because
+    /// the Kubernetes API lags behind.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&Pod> {
         match self.local_addresses.get(&address) {
             Some(id) => self.find_pod(id),
@@ -241,7 +241,7 @@ impl Cluster {
         (pod.is_on_this_node && (id.uid.is_empty() || id.uid == pod.id.uid)).then_some(pod)
     }
 
-    /// Returns the pod of this node for which the API shows an address.
+    /// Returns the pod that has `address` according to the Kubernetes API, if that pod runs on this node.
     #[must_use]
     pub fn local_pod_with(&self, address: IpAddr) -> Option<&PodId> {
         self.best_claim(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
@@ -259,8 +259,8 @@ impl Cluster {
         self.find_pod(id).is_some()
     }
 
-    /// Whether a pod has got an address that another pod had [`released`](Self::released). Only changes since the last
-    /// `Translator::update` count.
+    /// Whether an address that one pod has given up was assigned to another pod since the firewall rules were last
+    /// computed.
     #[must_use]
     pub fn has_reused_address(&self) -> bool {
         let mut candidates = self.changed_addresses.intersection(&self.released);

@@ -81,7 +81,7 @@ pub fn resolve(client: Option<&Container>, name: &str) -> Result<Resolution, Err
     Ok(Resolution::Failed(first_failure.unwrap_or(failure("its /etc/resolv.conf has no usable nameserver".into()))))
 }
 
-/// Reads a file in `/etc` as the client sees it.
+/// Reads a file in the `/etc` of the container `client`, or of the host if `client` is `None`.
 fn read_etc(client: Option<&Container>, file: &str) -> Option<String> {
     let path = format!("etc/{file}");
     let Some(Container { name, netns, .. }) = client else { return read_below("/", &path) };
@@ -135,7 +135,7 @@ fn candidates(name: &str, conf: &ResolvConf) -> Vec<String> {
     names
 }
 
-/// Returns the addresses of the first of the `names` that has any.
+/// Queries `server` for each of the `names` in turn, and returns the addresses of the first name that resolves.
 fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result<Vec<IpAddr>> {
     let mut result = Ok(Vec::new());
     for name in names {
@@ -143,7 +143,7 @@ fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result
         for kind in [TYPE::A, TYPE::AAAA] {
             match query(namespace, server, name, kind) {
                 Ok(answers) => addresses.extend(answers),
-                // The server has responded with an error code, but may know the next name.
+                // Continue after a DNS error response: the name may exist in the next search domain.
                 Err(error) if error.kind() == io::ErrorKind::Other || !addresses.is_empty() => result = Err(error),
                 Err(error) => return Err(error),
             }

@@ -44,9 +44,9 @@ pub enum Verdict {
 /// One line of a trace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// What the line is about.
+    /// The kind of event that this step reports, such as routing or NAT.
     pub kind: StepKind,
-    /// The line, for people.
+    /// The human-readable description of the step.
     pub text: String,
 }
 
@@ -56,7 +56,7 @@ pub struct Step {
 pub enum StepKind {
     /// The destination's name was resolved.
     Name,
-    /// The probe was sent, or has arrived from elsewhere.
+    /// The test packet was sent, or has arrived from another machine.
     Start,
     /// A route or a bridge has chosen the output link.
     Route,
@@ -66,7 +66,7 @@ pub enum StepKind {
     Masquerading,
     /// The packet is inside a VXLAN packet.
     Tunnel,
-    /// The packet has reached its network namespace, and passed the firewall there.
+    /// The packet has reached the destination's network namespace, and passed the firewall there.
     Delivery,
     /// The following steps belong to the reply.
     Reply,
@@ -85,7 +85,7 @@ pub struct Cause {
     pub text: String,
     /// What would let the probe through.
     pub advice: Option<String>,
-    /// The rule or policy, if the cause is a firewall.
+    /// The rule or chain policy that has dropped the packet, if the cause is a firewall.
     pub rule: Option<Box<DroppingRule>>,
     /// Whether the cause concerns the reply, and not the probe itself.
     #[serde(rename = "reply")]
@@ -93,7 +93,7 @@ pub struct Cause {
     /// Whether a firewall has dropped the packet in the forward hook of IPv4 or IPv6.
     #[serde(rename = "forwardHook")]
     pub is_in_forward_hook: bool,
-    /// Whether the rule belongs to a known engine for Kubernetes network policies.
+    /// Whether the dropping rule belongs to a program that is known to enforce Kubernetes NetworkPolicies.
     #[serde(rename = "networkPolicy")]
     pub is_network_policy: bool,
 }
@@ -118,7 +118,7 @@ impl Cause {
         Self { advice: Some(advice.into()), ..self }
     }
 
-    /// Says whether the packet is known to be lost.
+    /// Returns `Dropped`, or `Unknown` if the trace could not follow the packet.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         if self.kind == CauseKind::Unknown { Verdict::Unknown } else { Verdict::Dropped }
@@ -133,7 +133,7 @@ pub enum CauseKind {
     Name,
     /// A firewall rule or policy.
     Firewall,
-    /// An option of the network, such as `internal`.
+    /// An option of the network, such as `internal`, forbids the connection.
     Option,
     /// A route, a policy routing rule, `rp_filter`, or forwarding that is off.
     Routing,
@@ -143,7 +143,7 @@ pub enum CauseKind {
     Neighbour,
     /// The packet is too large.
     Mtu,
-    /// The destination has no server for the probe.
+    /// No server receives the test packet at its destination, for example because nothing listens on the port.
     Server,
     /// Another machine has answered with a TCP reset or an ICMP error.
     Refused,

@@ -21,11 +21,11 @@ use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
-/// The file that lists the subnets of all pods. From it, the plugin `ptp` adds their `unreachable` routes if a pod
-/// starts before `cnm-kubernetes` after a boot.
+/// The file that lists the subnets of the cluster's pods. The plugin `ptp` adds an `unreachable` route for each, in
+/// case a pod starts after a boot before the daemon `cnm-kubernetes` has added them.
 pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
-/// The prefix length of the largest subnet into which `podCIDRs` are merged. Merging also makes the addresses between
-/// them unreachable. If `podCIDRs` are assigned by hand, a larger gap could contain services or other machines.
+/// Neighbouring `podCIDRs` share one `unreachable` route, with at least this prefix length. The route also covers the
+/// gaps between them, and a larger gap could contain services or other machines.
 const SHORTEST_IPV4_PREFIX: u8 = 16;
 const SHORTEST_IPV6_PREFIX: u8 = 48;
 
@@ -44,8 +44,9 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // Leave out a podCIDR that overlaps the nodes' own networks, which must stay reachable. If it only lies
-            // inside a larger LAN and its node runs cnm, keep it: cnm routes that podCIDR to the node anyway.
+            // A podCIDR that overlaps the nodes' own networks gets no `unreachable` route, which would cut machines
+            // off. The exception is a podCIDR inside a larger LAN, if its node runs cnm: those addresses are routed to
+            // that node anyway.
             let is_routed = node.advertisement.is_some();
             let conflict = if is_routed { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {
@@ -69,7 +70,7 @@ fn has_pods_in_family(node: &Node, subnet: IpNet) -> bool {
     node.pod_cidrs.iter().any(|pod_cidr| pod_cidr.addr().is_ipv4() == subnet.addr().is_ipv4())
 }
 
-/// Replaces neighbouring subnets by the smallest subnet that contains them, unless that overlaps the underlay.
+/// Merges neighbouring subnets into their smallest common supernet, unless it would overlap the nodes' own networks.
 fn join(mut subnets: Vec<IpNet>, underlay: &Underlay) -> Vec<IpNet> {
     subnets.sort_unstable();
     let mut joined: Vec<IpNet> = Vec::new();
@@ -87,7 +88,8 @@ fn join(mut subnets: Vec<IpNet>, underlay: &Underlay) -> Vec<IpNet> {
     IpNet::aggregate(&joined)
 }
 
-/// Returns the smallest subnet that contains both subnets. `None` if `first` would grow beyond `shortest_prefix`.
+/// Returns the smallest subnet that contains `first` and `second`. `None` if that requires widening `first` to a prefix
+/// shorter than `shortest_prefix`.
 pub(crate) fn common_supernet(first: IpNet, second: IpNet, shortest_prefix: u8) -> Option<IpNet> {
     let mut supernet = first;
     while !supernet.contains(&second) {
@@ -99,7 +101,8 @@ pub(crate) fn common_supernet(first: IpNet, second: IpNet, shortest_prefix: u8) 
     Some(supernet)
 }
 
-/// Adds the missing routes of the pod `subnets`, and then deletes outdated routes. Returns the number of changes.
+/// Adds an `unreachable` route for each of the pods' `subnets` that lacks one, and then deletes the outdated routes.
+/// Returns the number of changes.
 pub(crate) fn synchronize(kernel: &mut Linux, subnets: &[IpNet], main_routes: &[Route]) -> anyhow::Result<usize> {
     let existing = Vec::from_iter(main_routes.iter().filter(|route| is_pod_subnet_route(route)));
     let mut additions = Vec::new();

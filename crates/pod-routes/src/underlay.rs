@@ -28,14 +28,14 @@ impl PodCidrOverlap {
         format!("this node's podCIDR {} overlaps {}, which the nodes' own network uses", self.pod_cidr, self.network)
     }
 
-    /// Reports the overlap as a warning. This is for a `podCIDR` that cnm keeps accepting, because it is already in use
-    /// and only lies inside a larger LAN.
+    /// Returns the warning for a `podCIDR` that lies inside a larger LAN. cnm accepts such a `podCIDR` if the node
+    /// already uses it.
     pub(crate) fn to_warning(&self) -> Problem {
         Problem::warning(self.message(), "keep other machines out of the cluster's --cluster-cidr")
     }
 
-    /// Reports the overlap as an error. This is for a `podCIDR` that cnm tolerates until the next boot, so that the
-    /// running pods stay connected.
+    /// Returns the error for a `podCIDR` that is in use although it overlaps the nodes' network. cnm keeps the
+    /// `podCIDR` until the next boot, so that running pods stay connected.
     pub(crate) fn to_problem(&self) -> Problem {
         Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
     }

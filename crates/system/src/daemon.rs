@@ -168,7 +168,8 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let (Some(path), Ok(running)) = (path, fs::metadata("/proc/self/exe")) else { return };
 
     let watch = move || {
-        // The inode, size and ctime of the last unusable replacement, so that it is tested and logged only once.
+        // The inode, size and ctime of the last new binary that did not work, so that it is tested and logged only
+        // once.
         let mut refused = None;
         loop {
             #[expect(clippy::disallowed_methods, reason = "a user has only few inotify instances")]

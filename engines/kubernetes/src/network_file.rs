@@ -12,11 +12,11 @@ use system::file::{self, Access};
 use crate::files::{self, INSTALLED};
 use crate::overlay::settings_of;
 
-/// The directory with the stamp: an empty file that exists while the configuration's `podCIDRs` are valid.
+/// The directory of an empty file (the stamp) that keeps pods from getting addresses of outdated `podCIDRs`.
 ///
-/// `kubeadm reset` empties kubelet's directory, but keeps the CNI configuration. After a new join, pods would get
-/// addresses of the old `podCIDRs` until cnm's pod runs. So the configuration names the stamp as the `resolvConf` of
-/// `host-local`, which assigns no address while that file is missing.
+/// `kubeadm reset` keeps the CNI configuration with the old `podCIDRs`, but deletes this directory. The configuration
+/// names the stamp as `host-local`'s `resolvConf`, and `host-local` fails if that file is missing. So after a new join,
+/// no pod gets an address until cnm's pod has run.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
 /// The keys that are deleted from the installed CNI configuration if the newly generated one lacks them. Each entry is
@@ -32,11 +32,11 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Point `resolvConf` at an empty file (the stamp) that `kubeadm reset` deletes, so that `host-local` fails instead
-    // of using an outdated podCIDR. The exceptions are:
+    // Set `resolvConf` to an empty file that `kubeadm reset` deletes. After a reset, `host-local` then fails instead of
+    // using an outdated podCIDR. Skip this in three cases:
     // - Somebody else has set `resolvConf`.
-    // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
-    // - COMPAT(0.3.0): the network is an overlay. After a rollback, that release would mistake the additional key for a
+    // - COMPAT(0.3.0): the file's directory is missing, because the manifests of earlier releases do not mount it.
+    // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
     //   changed podCIDR.
     if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && settings_of(&wanted).is_none() {
         let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
@@ -53,8 +53,10 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration, and the empty file that cnm sets as `resolvConf`. `host-local` needs that
-/// file, so Multus's copies of the configuration stop working too.
+/// Deletes the node's CNI configuration, and the empty file that it names as `resolvConf`.
+///
+/// Multus may keep a copy of the configuration. That copy assigns no addresses either, because `host-local` fails
+/// without the `resolvConf` file.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED)?;
     remove_stamps_except("")

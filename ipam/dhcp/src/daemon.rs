@@ -28,7 +28,7 @@ use crate::protocol::{DaemonRequest, unknown_command};
 use crate::settings::DaemonSettings;
 use crate::socket::{lock, log_file};
 
-/// How often the daemon checks for due leases. It polls, because a long timer would fire late after a suspend.
+/// How often the daemon looks for leases to renew. It polls, because a long timer would fire late after a suspend.
 const TICK: Duration = Duration::from_secs(1);
 /// How often the daemon checks for ended containers, and whether it can exit.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);

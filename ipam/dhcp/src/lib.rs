@@ -150,8 +150,8 @@ impl Plugin for Dhcp {
             return Ok(());
         }
         if daemon.connect().is_err() {
-            // The daemon cannot start, for example on a full disk. Delete only the file; the lease expires on the
-            // server.
+            // The daemon cannot start, for example on a full disk. Delete the lease's file without releasing the lease,
+            // which then expires on the DHCP server.
             return store::remove(&socket, &attachment(request));
         }
         daemon.ask(&DaemonRequest::Del(attachment(request))).map(drop)
@@ -199,8 +199,8 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
-        // It is fine if no daemon runs, because the first ADD starts it. But query a running daemon: if it is the
-        // reference plugin's daemon, ADD would fail.
+        // STATUS succeeds without a daemon, because the first ADD starts one. A running daemon is queried below,
+        // because it may be the reference plugin's daemon, with which ADD would fail.
         if !daemon.may_have_leases() {
             return Ok(());
         }

@@ -7,7 +7,7 @@ use crate::binding::Binding;
 /// The id of the main routing table (`RT_TABLE_MAIN`).
 pub(crate) const TABLE_MAIN: u32 = 254;
 
-/// An interface's change from one DHCP binding to another, with the data to compute its new routes.
+/// An interface's change from one DHCP lease to another, with the data to compute its new routes.
 pub(crate) struct Transition<'a> {
     pub(crate) from: &'a Binding,
     pub(crate) to: &'a Binding,
@@ -21,14 +21,14 @@ pub(crate) struct Transition<'a> {
     pub(crate) other_defaults: &'a [DefaultRoute],
 }
 
-/// Whether a route in the kernel comes from a binding's DHCP options.
+/// Whether a route in the kernel comes from the DHCP options of the lease `binding`.
 pub(crate) fn belongs_to(route: &Route, binding: &Binding) -> bool {
     // A subnet route with a source address was created by the kernel, not from the lease.
     !(is_subnet_route(route, binding) && route.source.is_some())
         && binding.routes().iter().any(|other| (other.dst, other.gw) == (route.dst, route.gateway))
 }
 
-/// Whether `route` is the on-link route to a binding's subnet.
+/// Whether `route` is the on-link route to the subnet of the leased address.
 pub(crate) fn is_subnet_route(route: &Route, binding: &Binding) -> bool {
     route.dst == binding.net().trunc() && route.gateway.is_none()
 }
@@ -83,11 +83,11 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // Among routes with equal metrics, the kernel uses the newest, which will be this route. So skip the metrics of
-        // other default routes, to take no traffic from them.
+        // Avoid the metrics of the other interfaces' default routes. With equal metrics, the kernel uses the newest
+        // route, so this route would take over their traffic.
         //
-        // The exception: if this route replaces an old default route, it may share its metric with an interface that
-        // has a lower index. That interface was connected earlier, so the replaced route was already the newer one.
+        // An equal metric is harmless if this route replaces a route that already won the tie. The old route won
+        // against the interfaces that were connected earlier, which have a lower index.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

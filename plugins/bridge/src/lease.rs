@@ -33,8 +33,8 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
     Ok(())
 }
 
-/// Adds a default route for each address family that has a gateway. If the lease has one already, it is kept, and gets
-/// the gateway as next hop if it names none.
+/// Adds a default route to the IPAM result for each address family that has a gateway. An existing default route is
+/// kept. If it has no next hop, it gets the gateway.
 fn add_default_routes(lease: &mut AddResult) {
     for family in Family::BOTH {
         let mut ips = lease.ips.iter().filter(|ip| Family::of(ip.address.addr()) == family);

@@ -14,14 +14,15 @@ pub struct Firewall {
     pub(crate) forwarding_backend: ForwardingBackend,
     /// `ingressPolicy`: which other containers may reach the network's containers.
     pub(crate) ingress: Ingress,
-    /// `acceptPublishedPorts`: whether published ports are opened in a firewall that drops by default.
+    /// `acceptPublishedPorts`: whether cnm adds accept rules for published ports to a firewall whose policy or
+    /// catch-all rule would drop them.
     ///
-    /// `None` leaves the decision to the host: the same key in `/etc/cni/cnm-firewall.json`, else true unless ufw is
-    /// active.
+    /// If `None`, the same key in `/etc/cni/cnm-firewall.json` applies. If that is unset too, the value is true unless
+    /// ufw is active.
     pub(crate) accepts_published: Option<bool>,
     /// `iptablesAdminChainName`: the chain for the administrator's own rules, which is evaluated first.
     pub(crate) admin_chain: String,
-    /// The key `firewalldZone`.
+    /// `firewalldZone`: the firewalld zone to which the containers' subnets are added.
     pub(crate) zone: String,
 }
 

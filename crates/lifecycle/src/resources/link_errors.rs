@@ -13,7 +13,7 @@ use model::{
 use crate::errors::NO_VLAN_FILTERING;
 use crate::session::Session;
 
-/// Returns the error for an existing link that has the described name, but other settings.
+/// Returns the error for an existing link that has the name in `spec`, but other settings.
 pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: &str) -> Error {
     let advice = if link.group == shared_group(network) {
         format!(
@@ -43,7 +43,7 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
 }
 
-/// Fails if a link of the host has the VLAN ID of a new shared link, or the name of its veth peer.
+/// Fails if the link `spec` cannot be created, because its VLAN ID or its veth peer's name is in use on the host.
 pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     if let Some(peer) = &spec.peer
         && matches!(session.link(Netns::Host, &peer.name), Ok(Some(_)))
@@ -124,7 +124,7 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
     let link = session.link(parent.netns, &parent.name).ok()??;
     if link.master != 0 {
         let master = session.kernel.link(parent.netns, &LinkName::Index(link.master)).ok()??;
-        // A port of one of these masters cannot be a parent. A VRF's port can, so `vrf` is not listed.
+        // A port of a bridge, bond or similar device cannot be the parent of a macvlan or ipvlan. A VRF's port can.
         if ["bridge", "bond", "team", "openvswitch"].contains(&master.kind.name()) {
             return Some(other_use(kind, &parent.name));
         }
@@ -163,8 +163,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     ))
 }
 
-/// Finds a macvlan or ipvlan, in any namespace, on the parent that a new link of `kind` would have. One link is enough,
-/// because a parent cannot have both kinds.
+/// Finds an existing macvlan or ipvlan, in any namespace, that would share its parent with a new link of `kind`. The
+/// first match shows which of the two kinds the parent has: it cannot have both.
 fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_macvlan_or_ipvlan = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);

@@ -40,7 +40,8 @@ impl<D: Driver> Verbs<'_, D> {
         let link =
             Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }.find(kernel)?;
 
-        // An IPAM error ends the repair at once, except that a DHCP error is returned at the end.
+        // Reserve the container's addresses again. If that fails with DHCP, continue, and return the error at the end.
+        // With any other IPAM plugin, fail at once.
         let leased = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
             Some(ipam) => {
@@ -98,7 +99,8 @@ impl Attached<'_> {
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
             rename_link(&mut link_resources, &link.name, &port);
             rename_link(&mut lease_resources, &link.name, &port);
-            // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
+            // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
+            // it, because that plugin has such rules in its own tables.
             intents.retain(|intent| port == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
@@ -113,8 +115,8 @@ impl Attached<'_> {
         resources::repair_all(session, &lease_resources)
     }
 
-    /// Returns the endpoint's link, if the driver has one. Fails if it is missing, if a DEL has begun to delete it, or
-    /// if the sandbox belongs to another container.
+    /// Returns the endpoint's link, or `None` if the plugin creates no link. Fails if the link is missing, if a DEL has
+    /// begun to delete it, or if the sandbox belongs to another container.
     fn find(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
         let Some(spec) = &self.endpoint.link else { return Ok(None) };
         let mut state = CallState::default();
@@ -159,7 +161,7 @@ impl Attached<'_> {
         Ok(())
     }
 
-    /// Restores the settings of the link. Returns the name of its end on the host, if it has one.
+    /// Restores the settings of the container's link. Returns the name of the host-side veth, if there is one.
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
         let Self { owner, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };

@@ -35,9 +35,9 @@ pub struct Injector {
     /// Frames that are written to this file arrive at the temporary link.
     file: File,
     index: u32,
-    /// The index of the link to which the newest filter redirects.
+    /// The index of the link at which injected frames currently arrive, by a tc redirect filter.
     target: u32,
-    /// The priority of the newest filter. Each new filter gets a lower number, so that it comes first.
+    /// The priority of the newest tc redirect filter. Each new filter gets a lower number, to override the older ones.
     priority: u16,
 }
 
@@ -57,16 +57,16 @@ impl Injector {
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
     }
 
-    /// Makes an IP packet arrive at `link`, in a frame for that link.
+    /// Wraps an IP packet in an Ethernet frame that is addressed to this host, and makes it arrive at `link`.
     pub fn inject(&mut self, link: &Link, sender: Option<Mac>, packet: &[u8]) -> Result<(), KernelError> {
-        // The kernel decides at the temporary link whether a frame is for this host, so the frame needs that link's
-        // MAC address. Read the address each time, because udev may change it.
+        // Address the frame to the injector's own tap or veth, not to `link`: the kernel checks the destination MAC
+        // before tc redirects the frame. Read that MAC each time, because udev may change it.
         let own_link = get(&mut self.sockets, Netns::Host, &LinkName::Index(self.index))?;
         let own_mac = own_link.and_then(|link| link.mac).unwrap_or(ANY_MAC);
         self.inject_frame(link, &Self::frame(sender.unwrap_or(ANY_MAC), own_mac, packet))
     }
 
-    /// Makes an Ethernet frame arrive at `link`, which must be the port of a bridge.
+    /// Makes an Ethernet frame arrive unchanged at `link`. Use this for a bridge port, and `inject` for other links.
     pub fn inject_frame(&mut self, link: &Link, frame: &[u8]) -> Result<(), KernelError> {
         if self.target != link.index {
             self.priority -= 1;
@@ -166,7 +166,8 @@ fn set_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
         })?
         .index;
 
-    // Only the reply to the last message counts. The first message fails if the kernel has no IPv6.
+    // Turn off IPv6 address generation, then bring the link up. The first request fails on a kernel without IPv6. That
+    // is harmless, because `send` checks only the last reply.
     send(sockets, |batch| {
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
         batch.nest(libc::IFLA_AF_SPEC, |families| {

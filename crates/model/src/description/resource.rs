@@ -74,8 +74,8 @@ pub enum SharedResource {
     },
     /// A policy routing rule. It is deleted with the network's last endpoint.
     Rule(RoutingRule),
-    /// An `unreachable` route ([`Route::unreachable`]) that applies while a subnet's real route is missing. It is
-    /// deleted with the network's last endpoint.
+    /// An `unreachable` route ([`Route::unreachable`]) that keeps a subnet's packets off the default route while no
+    /// better route exists. It is deleted with the network's last endpoint.
     Unreachable(Route),
     /// Static FDB entries of a bridge port (`bridge fdb`).
     Fdb {
@@ -153,7 +153,7 @@ pub enum Resource {
         netns: Netns,
         /// Name of the route's outgoing link.
         link: String,
-        /// The route. Its `link` index is filled in when it is sent.
+        /// The route. Its link index is filled in later, from the name in `link`.
         route: Route,
     },
     /// A route of the sandbox that refuses packets to a subnet.
@@ -169,7 +169,7 @@ pub enum Resource {
     Firewall(Intent),
     /// Settings of the link in the sandbox, and sysctls. DEL restores the previous settings of the link.
     Tuning(Tuning),
-    /// Limits for the traffic between the sandbox and the host.
+    /// Bandwidth limits for the traffic between the sandbox and the host.
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
@@ -197,11 +197,12 @@ impl Resource {
 /// control plane of an overlay reads them and advertises them to the other hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeEntries {
-    /// Name of the bridge. It is also in [`Network::bridge_entries`](crate::Network), for DEL.
+    /// Name of the bridge. The plugin also lists it in [`Network::bridge_entries`](crate::Network), so that DEL can
+    /// find the entries.
     pub bridge: String,
     /// Name of the port that leads to the endpoint.
     pub port: String,
-    /// Name of the link in the sandbox that has the MAC address.
+    /// Name of the container's interface, whose MAC address the entries contain.
     pub link: String,
     /// The endpoint's IP addresses.
     pub addresses: Vec<IpAddr>,

@@ -10,21 +10,21 @@ use ipnet::IpNet;
 
 use crate::{KernelError, Owner, OwnerTag};
 
-/// The network, endpoint, container or subnet for which some firewall rules exist, with the interface and address at
-/// which the rules expect it.
+/// Says for which network, endpoint, container or subnet some firewall rules exist. The interface and address help to
+/// check whether that owner still exists.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RuleOwner {
     /// The network, endpoint, container or subnet that owns the rules.
     pub id: RuleOwnerId,
-    /// The host's interface that leads to the rules' container or network, such as the bridge, if the rules name one.
+    /// The host interface that the rules match, such as the network's bridge. `None` if they name no interface.
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether the rules may be deleted as soon as no link leads to their container or network. This requires that the
-    /// rules are certainly cnm's, and that the host had such a link.
+    /// Whether cnm may delete the rules as stale as soon as their container or network has no link on the host. True if
+    /// cnm has certainly created the rules, and knows which link to look for.
     ///
-    /// Most of cnm's iptables rules are not traceable, because they look like the reference plugins' rules. Such rules
-    /// are deleted as stale only if cnm has created links for their network, or after an ADD has met a conflict.
+    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. cnm deletes those
+    /// as stale only if it has created links for their network, or if existing rules conflict with an ADD.
     pub is_traceable: bool,
 }
 
@@ -40,16 +40,16 @@ pub enum RuleOwnerId {
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
     },
-    /// A container in a network, with any interface name.
+    /// A container in one network owns the rules. The rules do not record the name of its interface.
     Container(Owner),
-    /// A subnet stands in as the owner of accept rules that do not record which network needs them.
+    /// The rules accept a subnet's packets in another program's firewall, and no record says which network needs them.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
         /// The comment of the rules.
         comment: String,
-        /// Whether these rules are redundant, because the subnet also has newer accept rules that do record their
-        /// network.
+        /// Whether these rules are redundant: newer rules, whose network is known, accept the same subnet on the same
+        /// interface.
         is_replaced: bool,
     },
 }
@@ -59,8 +59,8 @@ pub enum RuleOwnerId {
 pub struct RuleConflict {
     /// The error with which the installation would fail.
     pub error: KernelError,
-    /// The network or container to which the existing rule belongs, if known. A rule that belongs to several causes one
-    /// conflict for each.
+    /// The network or container to which the existing rule belongs, if known. A rule with several owners causes one
+    /// `RuleConflict` per owner.
     pub holder: Option<RuleOwnerId>,
 }
 
@@ -74,8 +74,8 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // An endpoint hash of all zeros means that the rule belongs to a whole network. But the network hash does
-            // not match the name in the comment. So the name was truncated, and the network cannot be identified.
+            // The rule belongs to a whole network, because its endpoint hash is all zeros. But the network is unknown:
+            // the name in the rule's comment does not match the network hash, so the name must have been truncated.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }
@@ -84,8 +84,8 @@ impl RuleOwner {
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns the rule owner for a container's chain in the iptables table `nat`. `is_traceable` is false, because a
-    /// reference plugin may have created the chain.
+    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. `is_traceable` (certainly created
+    /// by cnm) is false, because the reference plugins create such chains, too.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

@@ -22,7 +22,7 @@ impl FdbEntry {
         Self { mac: Mac([0; 6]), vtep: Some(vtep) }
     }
 
-    /// Returns the host to which this entry floods; `None` for other entries.
+    /// Returns the remote VXLAN host if this is a flood entry (all-zero MAC address), and `None` otherwise.
     #[must_use]
     pub fn floods_to(&self) -> Option<IpAddr> {
         if self.mac == Mac([0; 6]) { self.vtep } else { None }

@@ -42,10 +42,12 @@ pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
 /// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
 ///
-/// The two addresses differ if queries are redirected to an IPv4 loopback address: TCP then uses 127.0.0.1. This
-/// bypasses a transparent proxy in the sandbox, which intercepts TCP connections to all addresses except 127.0.0.1 and
-/// `::1`. Such a proxy would connect to the socket's real port. It would then not recognise the responses, because
-/// their source port is rewritten to 53.
+/// Both are the same, except that TCP uses 127.0.0.1 if `address` is an IPv4 loopback address with a port other than
+/// 53.
+///
+/// The reason is that a transparent proxy in the container intercepts TCP to all addresses except 127.0.0.1 and `::1`.
+/// The proxy would connect to the socket's real port, and would not recognise the responses, whose source port is
+/// rewritten to 53.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;
@@ -76,12 +78,12 @@ pub enum DnsMethod {
 #[derive(Debug)]
 pub struct DnsRedirection {
     nft: Nft,
-    /// The method of the installed rules. `None` if the table does not exist.
+    /// Whether the installed rules redirect queries by DNAT or statelessly. `None` if the table does not exist.
     method: Option<DnsMethod>,
 }
 
 impl DnsRedirection {
-    /// Opens a socket, and finds out which method the installed rules use.
+    /// Opens a netlink socket, and finds out whether DNAT rules, stateless rules or no rules are installed.
     ///
     /// # Errors
     /// If the kernel has no nf_tables.
@@ -91,7 +93,7 @@ impl DnsRedirection {
         Ok(Self { nft, method: view.replies[0].exists().then_some(method) })
     }
 
-    /// Returns the method of the installed rules, or `None` if there are no rules.
+    /// Returns whether the installed rules redirect queries by DNAT or statelessly. `None` if there are no rules.
     #[must_use]
     pub const fn method(&self) -> Option<DnsMethod> {
         self.method
@@ -135,7 +137,7 @@ impl DnsRedirection {
         Ok(())
     }
 
-    /// Deletes the table, if it exists.
+    /// Deletes the table `inet cnm-resolver` with the DNS redirection rules, if it exists.
     pub fn delete(&mut self) -> Result<(), KernelError> {
         if self.method.take().is_some() {
             self.nft.commit(&[Step::DeleteTable(TABLE)])?;

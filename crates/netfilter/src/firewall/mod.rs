@@ -73,8 +73,8 @@ impl Firewall for HostFirewall {
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
-            // Report an invalid `cnm-firewall.json` only after `install_intents`. The rules that isolate networks do
-            // not depend on that file, and a repair must restore them in any case.
+            // Fail on an invalid `cnm-firewall.json` only here, after the rules were installed. So a repair still
+            // restores the rules that isolate networks, which do not depend on that file.
             FirewallSettings::read()?;
         }
 
@@ -104,24 +104,23 @@ impl Firewall for HostFirewall {
     }
 
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        // An earlier release, such as 0.1.0-alpha or 0.1.0-beta, may have created fewer rules for the network. CHECK
-        // reports no difference until an ADD or REPAIR has completed these rules.
+        // The network's rules may still be from an earlier release, such as 0.1.0-beta, which created fewer rules. Do
+        // not report the missing rules: the next ADD or REPAIR adds them.
         if self.has_outdated_rules(&owner.network)? {
             return Ok(Vec::new());
         }
         if has_accept_rules(intents)
             && let Err(error) = FirewallSettings::read()
         {
-            // Report an invalid settings file as a difference. A repair calls `compare` first, so an error would stop
-            // it before it has restored the rules that isolate networks.
+            // Return an invalid `cnm-firewall.json` as a difference, not as an error. A repair begins with this
+            // comparison, and an error would keep it from restoring the rules that isolate networks.
             return Ok(vec![error.to_string()]);
         }
         let intents = self.with_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
-        // A container that started before cnm was installed has the reference plugins' rules for masquerading, ports
-        // and forwarding. Compare these three features separately, so that each can accept such rules in place of
-        // cnm's.
+        // Compare masquerading, forwarding and published ports separately. For each of them, the reference plugins'
+        // rules also count as correct, because the container may have started before cnm was installed.
         let (masquerading, rest): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
         let (forwarding, mut rest): (Vec<Intent>, Vec<Intent>) =
@@ -223,15 +222,17 @@ impl HostFirewall {
         vxlan_senders::of_other_control_planes(self.required_nft()?)
     }
 
-    /// Upgrades the rules of overlays that 0.1.0-beta has created. Only a starting `overlay-agent` calls this, because
-    /// the old agent writes to the old sets as long as it runs.
+    /// Upgrades the nftables rules and sets that cnm 0.1.0-beta has created for overlays. Only a new `overlay-agent`
+    /// calls this, at its start: until then, the old agent still writes to the old sets.
     pub fn upgrade_overlays(&mut self) -> Result<(), KernelError> {
         self.upgrade()?;
         self.nft()?.map_or(Ok(()), |nft| overlays::upgrade(nft, overlays::Caller::OverlayAgent))
     }
 
-    /// Accepts an overlay's VXLAN packets only from `hosts`. Does nothing unless ADD has created the overlay with
-    /// [`VxlanSenders::Dynamic`]. The caller does not need the host lock.
+    /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
+    ///
+    /// Does nothing unless ADD has created the overlay with a changeable list of senders ([`VxlanSenders::Dynamic`]).
+    /// The caller does not need the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
@@ -265,7 +266,7 @@ impl HostFirewall {
         vxlan_senders::install(self.required_nft()?, network, &intents)
     }
 
-    /// Creates the missing rules for the intents, each in its backend.
+    /// Creates the missing nftables or iptables rules for a plugin's requests (`intents`).
     fn install_intents(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         self.install_nftables(owner, intents)?;
         if has_vxlan(intents) {

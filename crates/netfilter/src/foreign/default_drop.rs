@@ -15,22 +15,25 @@ use crate::iptables::programs::{Program, Variant};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
 use crate::wire::Nft;
 
-/// A chain that drops the packets of one family by default, and may get accept rules from cnm.
+/// Another program's forward chain whose policy or catch-all rule drops packets. cnm may add accept rules to it.
 #[derive(Debug)]
 pub struct DefaultDropChain {
     /// The chain and its table, e.g. `chain FORWARD of iptables`.
     pub name: String,
-    /// The family of the packets.
+    /// The address family whose packets the chain drops.
     pub family: Family,
     /// Whether the chain is `FORWARD` of iptables, and ufw is active.
     pub has_ufw: bool,
-    /// The subnets whose published ports cnm opens in this chain. Explicit rules can still block a packet.
+    /// The container subnets for whose published ports cnm has accept rules in this chain. An earlier rule, such as a
+    /// ban, can still drop a packet.
     pub opened_subnets: Vec<IpNet>,
 }
 
 impl HostFirewall {
-    /// Lists the forward chains that drop by default. Omits firewalld's chains, and the nftables tables to which cnm
-    /// adds no rules: `forbiddenTables`, and the kill switches of VPNs.
+    /// Lists the forward chains whose policy or catch-all rule drops packets.
+    ///
+    /// Omits firewalld's chains. Also omits the nftables tables that cnm never changes: VPN kill switches, and the
+    /// tables in the setting `forbiddenTables`.
     pub fn default_drop_chains(&mut self) -> Result<Vec<DefaultDropChain>, KernelError> {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
         for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {

@@ -29,13 +29,14 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// The default firewalld zone for the subnets of containers.
 const ZONE: &str = "trusted";
-/// The prefix of the comment `zone <name>` on an element of [`ZONED`]. Elements from 0.1.0 have no comment.
+/// The prefix of the comment `zone <name>`, by which an element of the set `firewalld_subnets` records its firewalld
+/// zone. cnm 0.1.0 wrote no such comment.
 const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
 const LEAVING_COMMENT: &str = "leaving ";
-/// A bit that is set in the key of a `firewalld_subnets` element while its subnet awaits removal from the zone. ADD
-/// looks up the key without this bit, finds nothing, and so adds the subnet to the zone again.
+/// The bit in a `firewalld_subnets` key that marks a subnet for removal from its firewalld zone. ADD looks up only
+/// unmarked keys, so it treats such a subnet as absent from the zone.
 const LEAVING_HANDLE: u32 = 1 << 31;
 
 /// Caches which subnets and interfaces firewalld has reported as missing from their zone. The cache is valid until the
@@ -74,8 +75,10 @@ fn filters_bridged_packets() -> bool {
 }
 
 impl HostFirewall {
-    /// Remembers which subnets [`HostFirewall::add_planned_members`] must add to the firewalld zone after the host lock
-    /// is released. `table` is the kernel's reply to the look-up of firewalld's nftables table.
+    /// Queues a network's subnets and interfaces for their firewalld zone. `add_planned_members` makes the slow calls
+    /// to firewalld later, when the host lock is released.
+    ///
+    /// `table` is the kernel's reply to the look-up of firewalld's nftables table.
     pub(crate) fn plan_zone(
         &mut self,
         network: &str,
@@ -99,11 +102,11 @@ impl HostFirewall {
         });
     }
 
-    /// Adds the subnets and interfaces that the last `install` needs to their firewalld zone, unless cnm has already
+    /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone, unless cnm has already
     /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // The set `firewalld_subnets` records what cnm has added to a zone. If `compare_zone` has found a subnet or
-        // interface missing from its zone, that record is wrong, so call firewalld regardless.
+        // Usually, firewalld is not called for a subnet or interface that cnm has recorded as added. `has_left_zone`
+        // means that a check has found one missing from its zone, so the records cannot be trusted.
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
@@ -128,7 +131,7 @@ impl HostFirewall {
         Ok(())
     }
 
-    /// Returns a message for each subnet that is not in the zone.
+    /// Returns a message for each subnet or bridge of `accepts` that is missing from its firewalld zone.
     pub(crate) fn compare_zone(
         &mut self,
         intents: &[Intent],
@@ -142,8 +145,8 @@ impl HostFirewall {
             return Ok(Vec::new());
         }
 
-        // COMPAT(0.1.0): that release did not add the bridge to the zone. Report a missing bridge only if firewalld
-        // sees bridged packets.
+        // COMPAT(0.1.0): that release added only subnets to the firewalld zone, not an overlay's bridge. The bridge
+        // matters only if bridged packets pass the IP firewall, so require it only then.
         let mut members = members(accepts);
         members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
 
@@ -158,16 +161,18 @@ impl HostFirewall {
     }
 }
 
-/// Whether a look-up in [`ZONED`] proves that a subnet or interface is in its firewalld zone.
+/// Whether `reply`, from a look-up in the set `firewalld_subnets`, proves that a subnet or interface is in its
+/// firewalld zone.
 ///
-/// Only an element that cnm has written itself counts. An element that `nft -f` has restored may date from before a
-/// reboot, in which firewalld has forgotten the subnet.
+/// An element that `nft -f` has restored is no proof. It may date from before a reboot, which makes firewalld forget
+/// the subnet.
 fn is_added(reply: &Reply) -> bool {
     matches!(reply, Reply::Element(element) if element.has_writer_mark)
 }
 
-/// Adds a subnet or interface to the firewalld zone that `element`'s comment names, then adds `element` to [`ZONED`].
-/// The caller must hold `lock_zone_member` for this member.
+/// Adds a subnet or interface to a firewalld zone, and records that by adding `element` to the set `firewalld_subnets`.
+///
+/// The element's comment names the zone. The caller must hold `lock_zone_member` for `member`.
 fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) -> Result<(), KernelError> {
     // A DEL that was killed may have left the subnet or interface in another zone. Remove it from that zone first,
     // because firewalld refuses to add it to a second zone.
@@ -181,14 +186,14 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut elements = elements_of(nft, member)?;
-        // During a REPAIR, a concurrent DEL may have deleted the accept rules while firewalld was busy.
+        // Check that a network still needs this subnet or interface in the zone. During a REPAIR, a concurrent DEL may
+        // have deleted the network's rules while this process waited for firewalld.
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Delete two kinds of elements from `firewalld_subnets`:
-        // - A copy of `new` that `nft -f` has restored. It lacks cnm's private user data (`has_writer_mark`), and ADD
-        //   does not trust such an element.
-        // - The records of pending removals from a zone, if the subnet or interface is still needed.
+        // Delete the outdated records of this subnet or interface from the set `firewalld_subnets`:
+        // - An element with the key of `new` that `nft -f` has restored. ADD trusts only elements that cnm has written.
+        // - Elements that schedule its removal from a firewalld zone, if a network still needs it.
         let is_loaded = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_loaded(other));
         elements.retain(|other| is_loaded(other) || is_needed && Leaving::parse(other).is_some());
@@ -201,8 +206,8 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
     if is_needed { Ok(()) } else { remove_member(nft, member) }
 }
 
-/// Removes the single addresses that the reference plugin may have added to a zone. Keeps an address if cnm has added
-/// it for another attachment.
+/// Removes containers' addresses from a firewalld zone, where the reference plugin `firewall` may have added them.
+/// Keeps an address that cnm has added for another attachment.
 pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
     for address in addresses {
         let _lock = lock_zone_member(&address.name())?;
@@ -240,8 +245,8 @@ fn leaving_element(element: &Element, network: &str, member: &Member) -> Element
     Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
 }
 
-/// The parsed comment of a [`leaving_element`]: which network must remove which subnet or interface from which
-/// firewalld zone.
+/// A pending removal of a network's subnet or interface from a firewalld zone. It is stored in the comment of an
+/// element of the set `firewalld_subnets`.
 struct Leaving<'a> {
     network_hash: &'a str,
     member: Member,
@@ -310,8 +315,8 @@ pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelE
 /// record these removals. The caller must hold `lock_zone_member` for this member.
 fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
-    // The pending removal may be obsolete: an older cnm or a restored ruleset can add the subnet again without
-    // cancelling the removal. Then keep the subnet in the zone if accept rules still need it.
+    // A subnet can be recorded both as "added to the zone" and as "to be removed": an older cnm or a restored ruleset
+    // writes the first record without deleting the second. Keep such a subnet in the zone if a network needs it.
     let is_added = elements.iter().any(|element| Leaving::parse(element).is_none());
     let is_needed = is_added && members(&existing_accepts(nft)?).contains(member);
 

@@ -19,7 +19,7 @@ pub(crate) enum Variant {
     Legacy,
 }
 
-/// The programs of one variant for one family: `iptables-legacy-save` and `iptables-legacy-restore`.
+/// The `-save` and `-restore` binaries of one iptables variant (nft or legacy) and one address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Program {
     pub(crate) variant: Variant,

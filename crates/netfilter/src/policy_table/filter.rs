@@ -55,7 +55,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
 /// What the policies of one pod have decided about a traced packet.
 #[derive(Debug)]
 pub struct Decision {
-    /// The direction of the connection, as that pod sees it.
+    /// Whether the connection is ingress or egress for the pod whose policies have decided.
     pub direction: Direction,
     /// The policies that isolate the pod. Empty if the pod's connections are refused because the Kubernetes API does
     /// not list the pod, so that its labels are unknown.
@@ -65,8 +65,8 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// Returns the decision that `matched` stands for, or `None` if the rule is not in a pod's chain. Call it in the
-    /// rule's network namespace.
+    /// Derives the NetworkPolicy decision from the nftables rule that a traced packet has matched. `None` if the rule
+    /// is not in a pod's chain. Call it in the rule's network namespace.
     pub fn of(matched: &MatchedRule) -> Result<Option<Self>, KernelError> {
         let is_prefix = |direction: &Direction| matched.chain.starts_with(&direction.to_string());
         if matched.table_name() != TABLE.name {

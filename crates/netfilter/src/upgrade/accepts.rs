@@ -25,7 +25,8 @@ use crate::wire::Nft;
 /// The number of subnets or addresses per transaction. A transaction must fit into the socket's buffer.
 const SUBNETS: usize = 32;
 
-/// Upgrades the accept rules of all networks, in iptables and in other tables.
+/// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
+/// tables.
 pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
@@ -47,7 +48,7 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     Ok(())
 }
 
-/// Plans to replace the [outdated rules](outdated_subnet_rules) in the chains of these subnets.
+/// Returns the iptables changes that replace the accept rules which cnm versions before 0.3.0 wrote for these subnets.
 fn upgrade_subnets(
     tables: &mut Tables<'_>,
     family: Family,

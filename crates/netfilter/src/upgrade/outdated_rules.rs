@@ -27,7 +27,8 @@ pub(crate) fn outdated_address_rule(address: IpNet) -> Rule {
     accept_rule(&ForwardAccept::of_address(address), Some(Match::Redirected))
 }
 
-/// Returns the [outdated rules](outdated_address_rule) of all addresses.
+/// Lists the rules in `CNI-FORWARD` by which cnm versions before 0.3.0 open published ports, each with its container
+/// address.
 pub(crate) fn outdated_address_rules(tables: &mut Tables<'_>) -> Result<Vec<(IpNet, ListedRule)>, KernelError> {
     let address =
         |rule: &Rule| Some(rule.destination.as_ref()?.value).filter(|address| *rule == outdated_address_rule(*address));

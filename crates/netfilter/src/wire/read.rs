@@ -20,7 +20,7 @@ pub(crate) struct ListedChain {
     pub(crate) family: u8,
     /// The type (`filter`, `nat`, …) and the hook number (`NF_INET_*`) of a base chain.
     pub(crate) hook: Option<(String, u32)>,
-    /// The devices of an ingress or egress hook. A wildcard is listed as its prefix.
+    /// The devices of an ingress or egress hook. A wildcard like `veth*` appears as `veth`.
     pub(crate) devices: Vec<String>,
     pub(crate) state: ChainState,
 }
@@ -168,8 +168,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
 /// `meta nfproto` to `reject with icmp type …` in an `inet` table, and `meta l4proto` to `reject with tcp reset`.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. With these codes, a match on the
-    /// family does not count as implicit: the administrator may have written `meta nfproto ipv6 reject`.
+    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. nft(8) adds no family match to a
+    /// plain `reject`, so such a match may be the administrator's own condition.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
@@ -184,7 +184,7 @@ fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     is_hidden.then_some(if is_ipv4 { Effect::RejectIpv4 } else { Effect::RejectSome })
 }
 
-/// Returns the bytes in an attribute with `NFTA_DATA_VALUE`.
+/// Returns the `NFTA_DATA_VALUE` that is nested in the attribute `kind`.
 fn data_value(attributes: Attributes<'_>, kind: u16) -> Option<&[u8]> {
     Attributes::inside(attributes.find(kind)?).find(NFTA_DATA_VALUE)
 }

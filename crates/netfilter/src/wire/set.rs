@@ -95,17 +95,17 @@ impl Value {
     }
 }
 
-/// The size of a set to which rules add elements.
+/// The maximum number of elements in a dynamic set, which rules fill as packets pass.
 const MAX_DYNAMIC_ELEMENTS: u32 = 65535;
 
-/// A set's definition as the kernel stores it. Two sets with the same type can hold the same elements.
+/// A set's flags and data types as the kernel stores them. Sets with equal `SetType`s can hold the same elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SetType {
     /// `NFT_SET_*`.
     pub(super) flags: u32,
-    /// The type of the key in nft(8).
+    /// nft(8)'s numeric id for the key's data type.
     pub(super) key: u32,
-    /// The type of the value in nft(8), or 0.
+    /// nft(8)'s numeric id for the data type of a map's values, or 0 for a plain set.
     pub(super) value: u32,
     /// Tells nft(8) how to list the set.
     pub(super) user_data: Vec<u8>,
@@ -164,7 +164,7 @@ impl Set {
         if let Value::Data(parts) = self.value { show(parts, data) } else { String::new() }
     }
 
-    /// Returns the type that the kernel stores.
+    /// Returns the set's flags and data types as the kernel stores them.
     pub(crate) fn stored_type(&self) -> SetType {
         const ANONYMOUS_CONSTANT: u32 = 1 | 2;
         const INTERVAL: u32 = 4;
@@ -193,7 +193,7 @@ impl Set {
         }
     }
 
-    /// Writes the attributes of `NFT_MSG_NEWSET` that follow the table.
+    /// Writes the attributes of `NFT_MSG_NEWSET`, except the table's name.
     pub(super) fn write(&self, batch: &mut Batch) {
         let SetType { flags, key, value, user_data } = self.stored_type();
         batch.text(NFTA_SET_NAME, self.name);
@@ -341,7 +341,7 @@ impl Element {
         self.set.name == other.set.name && self.key == other.key
     }
 
-    /// Whether the ranges of two elements have a key in common. Each part of a key has its own range.
+    /// Whether the key ranges of two elements overlap. In a concatenated key, the ranges of all fields must overlap.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let end = self.end.as_ref().unwrap_or(&self.key);
         let other_end = other.end.as_ref().unwrap_or(&other.key);
@@ -354,7 +354,7 @@ impl Element {
         })
     }
 
-    /// Writes the attributes of an element message that follow the table.
+    /// Writes the element's netlink attributes, except the table's name.
     pub(super) fn write(&self, batch: &mut Batch, part: ElementPart) {
         batch.text(NFTA_SET_ELEM_LIST_SET, self.set.name);
         if self.set.anonymous != 0 {

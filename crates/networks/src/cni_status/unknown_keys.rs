@@ -19,8 +19,8 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
             && let Some(kind) = ipam.name()
             && let Some(mut ipam_keys) = runtime.keys_of(kind)
         {
-            // The main plugin may itself read keys of the `ipam` object. Its list of keys has them with a prefix, like
-            // `ipam.hostPrefix`.
+            // Some keys in the `ipam` object are meant for the main plugin, not for the IPAM plugin. The main plugin
+            // declares them with a prefix, like `ipam.hostPrefix`. Count them as known.
             let read_by_plugin = keys.iter().flatten().filter_map(|key| key.strip_prefix("ipam."));
             ipam_keys.extend(read_by_plugin.map(str::to_owned));
             warn_of_plugin(runtime, kind, ipam.node(), &ipam_keys);

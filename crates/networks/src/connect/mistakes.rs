@@ -29,8 +29,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         if store::invalid_file_advice(runtime, network).is_some() {
             return missing;
         }
-        // Detect swapped arguments: the second argument names a network. If a container has that name, too, the order
-        // may be right, so then also require that the first argument names a container.
+        // The user has probably swapped network and container if the second argument names a network. If it names both
+        // a network and a container, assume a swap only if the first argument names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
@@ -38,8 +38,8 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
                 "the arguments seem to be swapped; the network comes first: `cnm {command} {sandbox} {network}`"
             ));
         }
-        // `engine_command` returns `docker` or `podman` if that engine has the container. The network may then be one
-        // of the engine's own networks, which cnm does not list.
+        // If the container belongs to Docker or podman, suggest that engine's command. The user may mean one of the
+        // engine's own networks, which cnm does not know.
         if !is_sandbox_known && let Some(engine) = engine_command(sandbox) {
             let details = format!("{}. {}", missing.details, engine_advice(engine, selector, command));
             return missing.with_details(details);
@@ -64,7 +64,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
     error
 }
 
-/// Returns the advice to use the engine's command instead of cnm's `command`.
+/// Returns the advice to use `docker network …` or `podman network …` instead of cnm's `command`.
 fn engine_advice(engine: &str, selector: &Selector, command: &str) -> String {
     let Selector { network, sandbox, .. } = selector;
     // Docker and podman have no `network check`. Suggest `network connect` instead, because cnm can check only a

@@ -191,7 +191,7 @@ fn add_settings(
     }
 
     let mut add_argument = |key: &str, value: &str| {
-        // Without IgnoreUnknown, plugins that do not know the key fail.
+        // Also add `IgnoreUnknown=1`. Without it, a plugin fails on a key in `CNI_ARGS` that it does not know.
         for (key, value) in [(key, value), ("IgnoreUnknown", "1")] {
             if args.iter().all(|(known, _)| known != key) {
                 args.push((key.to_owned(), value.to_owned()));
@@ -280,7 +280,7 @@ pub struct DisconnectOptions {
 pub struct Disconnected {
     /// The attachment for which DEL was called.
     pub attachment: Attachment,
-    /// Whether the sandbox was connected according to the saved results. If not, DEL has removed only stale state.
+    /// Whether cnm had a saved attachment for the sandbox. If not, DEL was called only to remove stale state.
     pub is_saved: bool,
 }
 

@@ -51,9 +51,11 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Returns the overlays whose links and rules this host needs even without a local container: the overlays with
-/// `ingress` or `podNetwork`. Omits a podman overlay until cnm has saved a copy of its configuration. cnm needs that
-/// copy to delete the links when podman removes the network.
+/// Returns the overlays with `ingress` or `podNetwork`. This host needs their links and rules even without a local
+/// container.
+///
+/// Omits a podman overlay whose configuration cnm has not copied yet. Without the copy, cnm would not notice when
+/// podman removes the network, and the links would stay forever.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
@@ -128,7 +130,7 @@ pub(crate) fn remove_stale_sandbox(runtime: &Runtime, network: &NetworkConfig) -
     named_netns::remove(&attachment.container_id).map_err(|error| sandbox_error("delete", &error))
 }
 
-/// The attachment that [`join`] connects for a moment. Its container id is the name of the sandbox.
+/// Describes the temporary, empty sandbox whose ADD creates an overlay's links and rules on a host without containers.
 fn empty_sandbox(network: &NetworkConfig) -> Attachment {
     // `network_group` serves as a short hash of the network's name.
     let name = format!("cnm-ingress-{:08x}", network_group(&network.name));

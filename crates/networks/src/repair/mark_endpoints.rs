@@ -41,8 +41,10 @@ const BUNDLED_PLUGINS: [&str; 8] = [
     "/usr/local/libexec/singularity/cni",
 ];
 
-/// Sets cnm's link alias on the reference plugins' endpoints whose DEL cnm will execute, so that they can be repaired.
-/// Returns the number of newly marked endpoints.
+/// Takes over containers that the reference plugins have connected: sets the link alias that lets cnm repair them.
+/// Returns the number of aliases set.
+///
+/// Skips a container unless its runtime will call cnm's plugins for DEL.
 pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();

@@ -23,7 +23,9 @@ pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
 }
 
 /// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
-/// `settings` override them. Returns `None` if `MODE` is not set and any node advertises a routed mode.
+/// `settings` override them.
+///
+/// Returns `None` if the manifest sets no `MODE` and any node has a mode other than `overlay`.
 ///
 /// # Errors
 /// If no node has advertised its mode yet.

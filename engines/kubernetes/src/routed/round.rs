@@ -34,10 +34,10 @@ use crate::{files, network_file};
 
 /// How often the pods are checked for a wrong MTU or a deleted sandbox.
 const PODS_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval between two full comparisons of the routes, as a multiple of the last comparison's duration. The factor
-/// 200 limits the comparisons to 0.5 % of the time.
+/// After checking all routes in the kernel, the daemon waits this many times as long as the check took. So the checks
+/// take 0.5 % of the time.
 const ROUTES_PAUSE_FACTOR: u32 = 200;
-/// The longest pause between two comparisons of all routes.
+/// The longest pause between two checks of all of the kernel's routes to other nodes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
 const API_ADVICE: &str = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must name the API server";
 
@@ -53,7 +53,7 @@ impl PeriodicStep {
     }
 }
 
-/// The state of the daemon on a node with routed pods.
+/// The state of the daemon on a node with the mode `vxlan`, `direct` or `wireguard`.
 pub struct RoutedNode {
     settings: Settings,
     router: Router,
@@ -259,7 +259,7 @@ impl RoutedNode {
         linux::is_own_address(address).unwrap_or(true).then_some(address)
     }
 
-    /// Returns the metrics after a round that has found `problems`.
+    /// Returns the node's metrics. `problems` is the result of the last `run_round`.
     #[must_use]
     pub fn metrics(&self, problems: &[Problem]) -> Metrics {
         Metrics {

@@ -49,7 +49,8 @@ fn check_root(
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
         (RootQdisc::Htb { filters, .. }, Some((default, subnets, class))) => {
             let unfiltered_subnet = subnets.iter().find(|subnet| {
-                // The reference plugin's filters match the destination address in both directions, so accept that, too.
+                // A filter on the destination address is always valid: the reference plugin uses it for both incoming
+                // and outgoing traffic.
                 let same = |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == class;
                 !filters
                     .iter()

@@ -19,14 +19,14 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that have their own entries in [`CHAIN_OWNERS`], the map that records who needs each chain.
+/// The endpoints that need a forwarding chain for themselves. Usually, such chains belong to a whole network.
 ///
-/// Usually that map lists only networks. DEL skips the slow search of the map if its endpoint is not in this set.
+/// Searching the map [`CHAIN_OWNERS`] for an endpoint's chains is slow, so DEL does it only for endpoints in this set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
 pub(crate) static ZONED: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
-/// Interface and addresses of the masqueraded subnets.
+/// The masqueraded subnets, each with the host interface that leads to it.
 static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[DataType::Ifname, DataType::Ipv4]) };
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
 
@@ -38,7 +38,8 @@ pub(crate) static MINIMAL_BASE: Base = Base {
     chains: || vec![Chain::with_hook(CHAIN, Hook::FORWARD, vec![jump_to_admin()])],
 };
 
-/// The complete forward filter. It includes and replaces [`MINIMAL_BASE`].
+/// The chain `firewall-forward` with all its rules, and the chains and sets that they use. It replaces
+/// [`MINIMAL_BASE`], in which that chain only jumps to the administrator's chain.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
@@ -88,9 +89,10 @@ fn invalid_rules() -> Vec<Rule> {
     Family::BOTH.map(rule).into()
 }
 
-/// Returns the rules that clamp the MSS of outgoing connections. The rules recognise cnm's interfaces by their link
-/// group. Only other interfaces need the look-up in the masqueraded subnets, which costs each connection 1 % more CPU
-/// time.
+/// Returns the rules that clamp the TCP MSS of containers' outgoing connections.
+///
+/// A packet from one of cnm's interfaces is recognised by the link group. A packet from another program's bridge is
+/// looked up in the set of masqueraded subnets, which costs each connection 1 % more CPU time.
 fn syn_rules() -> Vec<Rule> {
     // This value and mask match the link groups (`IFLA_GROUP`) that cnm gives to its endpoints and bridges. See
     // `model::network_group` and `model::shared_group`.

@@ -18,10 +18,10 @@ use crate::wire::{
     register,
 };
 
-/// Finds the host to which a container's response must return.
+/// The map that sends a container's response back to the host that has forwarded the client's connection.
 ///
-/// The key is the overlay's link group, and the range of alias addresses by which that host reaches containers. The
-/// value is the host's MAC address in the overlay.
+/// Each host forwards to containers under its own range of alias addresses, so a response's source address identifies
+/// the host. The key is the overlay's link group and that range. The value is the host's MAC address in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 

@@ -16,7 +16,7 @@ use crate::nftables::upgrade::LOOPBACK_CHAIN;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
 
-/// The features whose base chains have changed since layout 2, or that depend on a changed feature.
+/// The firewall features whose base chains have changed since cnm 0.1.0, or that depend on such a feature.
 static CHANGED: [&Base; 6] = [
     &forward_filter::MINIMAL_BASE,
     &gateway_mode::BASE,
@@ -26,20 +26,21 @@ static CHANGED: [&Base; 6] = [
     &router_advertisements::BASE,
 ];
 
-/// Returns the steps that replace the rules of the base chains that exist, and create what is new.
+/// Returns the steps that upgrade a table of cnm 0.1.0 or 0.2.0 in place. They replace the rules of outdated base
+/// chains, and create the missing chains and sets.
 pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
     let existing = nft.chains(Some(table))?;
     let exists = |name: &str| existing.iter().any(|chain| chain.name == name);
     let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
     let mut required = Required::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
-    // Layout 2 applies `ingressPolicy` in the chain `firewall-forward`, whose rules are replaced below. So if a bridge
-    // has a policy, create the separate base chain that applies it in the current layout.
+    // cnm 0.1.0 enforced the key `ingressPolicy` in the chain `firewall-forward`, and the upgrade deletes those rules.
+    // If any bridge uses the key, create the separate base chain that enforces it in this release.
     if table == INET && !nft.elements(&[&ingress_policy::FROM])?.is_empty() {
         required.add_base(&ingress_policy::POLICY_BASE);
     }
 
     let mut steps = Vec::from_iter(create_version(table));
-    // The current layout drops forged loopback addresses in other chains.
+    // Delete the old chain against forged loopback addresses. In this release, other chains drop such packets.
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
     }

@@ -18,8 +18,10 @@ pub(super) const INTERNET: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0x2620, 0x4f, 0x8000, 0, 0, 0, 0, 0x213)),
 ];
 
-/// Returns the addresses that stand for an outside machine: addresses of [`INTERNET`], or the last address of the LAN
-/// on a host without a default route. Empty if the host has no uplink for the family.
+/// Returns addresses that test packets can use for a machine outside this host.
+///
+/// They come from [`INTERNET`]. A host without a default route uses the last address of its LAN instead. Empty if the
+/// host has no uplink for the family.
 pub(super) fn find_strangers(host: &Namespace, family: Family) -> Vec<IpAddr> {
     let own = host.global_addresses();
     let is_usable = |address: &IpAddr| {
