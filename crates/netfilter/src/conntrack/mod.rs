@@ -109,9 +109,9 @@ pub(crate) fn delete_without_target(
                 _ if !PROTOCOLS.contains(&protocol) => false,
                 // The connection was not redirected: it began while the port had no container.
                 address if address == flow.to => own_addresses.contains(address)?,
-                // The destination is in neither `earlier` nor `wanted`. Only `overlay-agent` redirects to ingress
-                // addresses (aliases of containers on other hosts), so such an entry is left from a previous agent
-                // process.
+                // The connection leads to none of the port's old or new containers. Delete it if it leads to an ingress
+                // address (the alias of a container on another host): it then stems from the DNAT rules of a previous
+                // `overlay-agent` process.
                 address => is_ingress_address(address),
             };
             if is_misdirected {

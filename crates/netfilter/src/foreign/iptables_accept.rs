@@ -44,8 +44,11 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
     ]
 }
 
-/// Returns the requests whose replies [`compare`] needs. The first requests look up the chains that store
-/// `acceptPublishedPorts`, and ufw's two chains. Then, for each family, come `FORWARD` and the subnets' chains.
+/// Returns the chain lookups whose replies [`compare`] needs, in this order:
+///
+/// 1. cnm's chains whose names record the value of `acceptPublishedPorts`.
+/// 2. ufw's chains for IPv4 and IPv6.
+/// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
     let requests = by_family(accepts).flat_map(|(family, family_accepts)| {
         let chains = std::iter::once(FORWARD).chain(family_accepts.into_iter().map(|accept| accept.chain.as_str()));
@@ -127,8 +130,8 @@ fn find_differences(
         let problem = match uses {
             0 => "is missing",
             1..USES => "has lost rules",
-            // The chain has more rules or jumps than expected if `uses` exceeds `USES`. That is a fault only if it
-            // still has the rule by which versions before 0.3.0 accept new connections.
+            // Tolerate additional rules in the subnet's chain, with one exception: versions before 0.3.0 put a rule
+            // there that accepts new connections.
             _ if uses == USES || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };
@@ -154,7 +157,8 @@ pub(crate) fn create(
     plan(nft, &accepts, &|tables, family_accepts| create_missing(tables, family_accepts, admin))
 }
 
-/// Calls `changes` for each family, and translates its result to the steps of an nf_tables transaction.
+/// Calls `changes` with the IPv4 subnets and with the IPv6 subnets. Converts the iptables changes that it returns to
+/// the messages of an nf_tables transaction.
 fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
@@ -228,7 +232,8 @@ pub(crate) fn correct(
     Ok(changes)
 }
 
-/// Returns the comments of the rules that jump to the chains of subnets.
+/// Returns the `--comment` texts of the jump rules in `CNI-FORWARD` and `CNM-INBOUND`. These jumps lead to the chains
+/// with each container subnet's accept rules.
 pub(crate) fn list_comments(tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
     let mut comments = Vec::new();
     for chain in [CNI_FORWARD, INBOUND] {

@@ -22,7 +22,8 @@ use crate::wire::{
 /// The table of firewalld.
 pub(crate) const FIREWALLD: Table = Table { family: TableFamily::Inet, name: "firewalld" };
 
-/// The request for firewalld's table, which exists while firewalld runs with its nftables backend.
+/// The netlink request that looks up firewalld's table. The table exists while firewalld runs with its nftables
+/// backend.
 pub(crate) const FIREWALLD_REQUEST: Request<'static> = Request::Table(FIREWALLD);
 
 /// A base chain of another program for forwarded packets.
@@ -30,7 +31,8 @@ pub(crate) struct ForwardChain {
     pub(crate) table: Table,
     pub(crate) name: String,
     has_policy_drop: bool,
-    /// The output chains of the same table. If one of them drops by default, the table counts as a VPN's kill switch.
+    /// The output chains of the same table. If one of them drops packets by its policy or a catch-all rule, cnm takes
+    /// the table for a VPN's kill switch.
     outputs: Vec<ListedChain>,
 }
 
@@ -162,8 +164,10 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
     Ok((differences, [additions, deletions].concat()))
 }
 
-/// Returns the steps that correct cnm's accept rules. The steps create missing rules and move misplaced ones. They also
-/// delete surplus rules, such as those in a table that cnm must keep out of.
+/// Returns the changes that correct cnm's accept rules in other programs' chains.
+///
+/// Missing rules are created, and misplaced rules are moved. Surplus rules are deleted, for example from a table in
+/// `forbiddenTables`.
 pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     plan(nft, accepts).map(|(_, steps)| steps)
 }

@@ -12,7 +12,7 @@ use crate::wire::octets;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Extension {
     pub(crate) name: &'static str,
-    /// The revision of the structure. iptables has used the same revisions for at least ten years.
+    /// The version of the C structure in `data`. iptables has used the same versions for at least ten years.
     pub(crate) revision: u8,
     pub(crate) data: Vec<u8>,
 }

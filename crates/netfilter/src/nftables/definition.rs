@@ -90,8 +90,10 @@ impl Chain {
     }
 }
 
-/// Whether the kernel's use counts in `replies` show that each chain has all its rules. This works only if all jumps to
-/// the chains come from `chains` themselves.
+/// Whether each of `chains` has the expected number of rules, judging by the kernel's use counts in `replies`.
+///
+/// A use count also includes the jumps to the chain. So the result is right only if nothing outside of `chains` jumps
+/// to them.
 pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     // A chain's use count is the number of its rules plus the number of jumps to it.
     let uses = |chain: &Chain| {
@@ -111,7 +113,7 @@ pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
 pub(crate) struct Base {
     pub(crate) table: Table,
     pub(crate) sets: &'static [&'static Set],
-    /// Chains that are created empty and then filled by others: the administrator, nft(8), or another module.
+    /// The names of chains that are created empty. Their rules are added separately, for example by the administrator.
     pub(crate) open_chains: &'static [&'static str],
     /// Returns the chains in creation order: the target of a jump comes first.
     pub(crate) chains: fn() -> Vec<Chain>,
@@ -144,7 +146,7 @@ pub(crate) struct ChainKind {
     pub(crate) conflict: &'static str,
 }
 
-/// What a shared chain applies to.
+/// Which packets a `SharedChain` handles: an interface's or a subnet's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Interface,
@@ -159,7 +161,7 @@ pub(crate) enum Scope {
 #[derive(Debug, Clone)]
 pub(crate) struct SharedChain {
     pub(crate) kind: &'static ChainKind,
-    /// The name of the interface, or empty.
+    /// The name of the interface whose packets the chain handles. Empty if the chain is not tied to an interface.
     pub(crate) device: String,
     pub(crate) subnet: Option<IpNet>,
     /// Further values that the rules depend on, for example the source address for SNAT. Each is appended to the
@@ -229,9 +231,10 @@ impl SharedChain {
         self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
-    /// Returns the element of [`CHAIN_OWNERS`] that records that one endpoint needs the chain. If another project's
-    /// plugin creates the interfaces, cnm does not learn when a network's last endpoint is deleted, so it records each
-    /// endpoint instead of the network.
+    /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
+    ///
+    /// Normally one element stands for a whole network, and cnm's main plugin, like `bridge`, deletes it with the last
+    /// endpoint. Another project's main plugin would not, so each of its endpoints gets an element instead.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }

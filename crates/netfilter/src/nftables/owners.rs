@@ -53,8 +53,10 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
 
-/// Returns the elements of `chain_users` that tie an endpoint or its network to a chain from an earlier configuration.
-/// `all` is the content of that map, and `intents` is what the current configuration requests.
+/// Finds the chains that an endpoint or its network has left from an earlier configuration. Returns their elements in
+/// `chain_users`, the map that records who needs each chain.
+///
+/// `all` is the content of that map. `intents` describes the rules that the current configuration needs.
 ///
 /// Such chains exist if a [restored ruleset](is_loaded) has the network's earlier options or subnet, or if
 /// `acceptPublishedPorts` has changed.
@@ -71,16 +73,16 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
     owners
 }
 
-/// Whether the plugin's request `intent` proves that the chain to which `chain_owner` points is stale.
+/// Whether a chain that the running plugin does not need is left from the network's earlier configuration.
 ///
-/// The caller has checked that the running plugin does not need the chain. That alone is no proof, because another
-/// plugin or another subnet of the network may need it. So the chain must also implement an option that this plugin
-/// controls:
+/// `chain_owner` is the map element that names the chain, and `intent` describes rules that the plugin does need.
+/// Another plugin or subnet of the network may still use the chain. So the chain is stale only if it implements one of
+/// the running plugin's own options:
 ///
-/// - `firewall` controls `acceptPublishedPorts` and `ingressPolicy`.
-/// - A main plugin, such as `bridge`, controls masquerading, isolation and the gateway mode.
+/// - For `firewall`: `acceptPublishedPorts` and `ingressPolicy`.
+/// - For a main plugin, such as `bridge`: masquerading, isolation and the gateway mode.
 ///
-/// Except for `acceptPublishedPorts`, only a chain from a restored ruleset counts as stale.
+/// Except for `acceptPublishedPorts`, the chain must also have been restored from a saved ruleset (`nft -f`).
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));

@@ -35,7 +35,7 @@ pub(super) struct Snapshot {
     chains: Vec<ChainSnapshot>,
     /// Each required element, paired with the element that the kernel has for the same key.
     pub(super) elements: Vec<(Element, Option<Element>)>,
-    /// The replies to the requests of the caller.
+    /// The kernel's replies to the additional `requests` that were passed to `look_up`.
     pub(super) replies: Vec<Reply>,
 }
 
@@ -109,7 +109,8 @@ impl Snapshot {
         Ok(delete.chain(wanted.add_rules()).collect())
     }
 
-    /// Counts the required rules and the existing elements that jump to a chain.
+    /// Counts the known jumps to the chain `name`: from the rules that the plugin needs, and from the map elements that
+    /// this snapshot has found in the kernel.
     fn count_jumps(&self, name: &str) -> usize {
         let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
         let rules = rules.filter(|rule| rule.target() == Some(name));
@@ -149,7 +150,8 @@ pub(super) fn compare_rules(
     Ok(None)
 }
 
-/// Plans more steps for a transaction, from the replies to the caller's requests.
+/// A callback that adds changes to the transaction of `install`. It gets the kernel's replies to the `requests` that
+/// were passed to `install`.
 pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<Vec<Step>, KernelError>;
 
 /// The state that [`install`] found before it made its changes.
@@ -159,13 +161,15 @@ pub(crate) struct Installed {
     pub(crate) has_new_chains: bool,
     /// Whether a network or endpoint was newly registered in `chain_users` as a user of a shared chain.
     pub(crate) has_new_owners: bool,
-    /// Whether the registration of a network or endpoint in `chain_users` came from a [saved
-    /// ruleset](owners::is_loaded).
+    /// Whether the network's or endpoint's element in the map `chain_users` was [restored by
+    /// `nft -f`](owners::is_loaded) instead of written by cnm.
     pub(crate) had_loaded_owners: bool,
 }
 
-/// Creates the required objects that are missing. `plan_more` gets the replies to `requests`, and can add steps to the
-/// same transaction.
+/// Creates the chains, sets and elements of `required` that are missing, in one transaction.
+///
+/// The caller can add its own changes to that transaction: `plan_more` gets the kernel's replies to the lookups in
+/// `requests`, and returns these changes.
 pub(crate) fn install(
     nft: &mut Nft,
     required: &Required,
@@ -182,8 +186,8 @@ pub(crate) fn install(
             installed.has_new_owners |= existing.is_none();
             installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // Accept rules are normally corrected only for new chains. But restoring a saved ruleset may have reset other
-        // programs' chains, so treat all chains as new in that case.
+        // Only the subnets in `new` get their accept rules in other programs' firewalls checked below. If `nft -f` has
+        // restored a saved ruleset, any subnet may have lost these rules, so check all required subnets.
         if installed.had_loaded_owners {
             new.clone_from(&required.chains);
         }
@@ -199,8 +203,10 @@ pub(crate) fn install(
     Ok(installed)
 }
 
-/// Returns the conflicts that would make [`install`] fail, without changing anything. Ignores chains of the network's
-/// earlier configuration: they contradict the current `intents` of `owner`, so ADD would delete them.
+/// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.
+///
+/// A chain from the same network's earlier configuration is no conflict, because ADD would delete it. `intents`
+/// describes the rules that the current configuration needs.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
     required: &Required,
@@ -244,9 +250,8 @@ fn plan_element(
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
     if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
-        // COMPAT(0.2.0): that release's DEL leaves a subnet's address range behind in the sets `ipmasq_subnets4` and
-        // `ipmasq_subnets6`. Such a range names no network and leads to no chain, so delete the ranges that overlap the
-        // new one instead of reporting a conflict.
+        // COMPAT(0.2.0): that release's DEL leaves its subnet in the sets `ipmasq_subnets4` and `ipmasq_subnets6`. The
+        // kernel refuses overlapping subnets in a set, so delete those that overlap the new subnet.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
         let changes = overlapping.map(Step::DeleteElement).chain([Step::AddElement(wanted.clone())]);
         return Ok(changes.filter(|step| !steps.contains(step)).collect());
@@ -260,24 +265,24 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // COMPAT(0.1.0-beta): compare the comment, too. The upgrade from that release notes in the comment that the
-        // network may lack rules. ADD creates these rules, so it must replace the comment.
+        // Keep an element that is already correct.
+        // COMPAT(0.1.0-beta): its nftables comment must match, too. That release creates fewer rules, so the upgrade
+        // flags its networks in this comment. ADD creates the missing rules, and must remove the flag.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
-        // `wanted` has no comment, which means that it sends an interface's or subnet's packets to a shared chain.
-        // `existing` sends the same packets to a different chain. Another network may need that chain, so report a
-        // conflict.
+        // The elements without a comment are those that send an interface's or subnet's packets to a chain. Here, the
+        // packets already go to a different chain. Do not replace the element: another network may need it.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
 }
 
-/// Whether two elements have the same range and verdict. A request for a key may return any range that contains the
-/// key.
+/// Whether two set elements have the same range and verdict. A successful lookup does not prove that: the kernel
+/// returns any range that contains the requested key.
 fn is_same(one: &Element, other: &Element) -> bool {
     (&one.key, &one.end, &one.verdict) == (&other.key, &other.end, &other.verdict)
 }
@@ -307,15 +312,17 @@ fn compare_element(wanted: &Element, existing: Option<&Element>) -> Option<Strin
     }
 }
 
-/// Deletes an endpoint's own set elements, which implement `macspoofchk`. `known` describes the rules that ADD has
-/// installed, if the caller can reconstruct them. That usually saves a dump of the sets.
+/// Deletes the set elements that restrict a container to its MAC address (`macspoofchk`).
+///
+/// `known` describes the rules that ADD has installed, if the caller knows them. The elements can then usually be
+/// looked up by key, without a dump of the sets.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
     let is_own = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // `intents` may be outdated, because the configuration or the MAC address may have changed since ADD. So also
-        // look up the element for the bridge port, whose name never changes. If the replies do not match the intents,
-        // fall back to the dump.
+        // Look up the elements that the current configuration would create. ADD may have created other elements, for
+        // example for another MAC address. To detect that, also look up the element whose key is only the veth's name.
+        // If just some of these elements exist, search the whole sets below.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
@@ -334,7 +341,8 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
 /// Plans to delete the accept rules of the given subnets in iptables.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
-/// Deletes the elements of `network`'s endpoints that are not `valid`, and shared chains that no network uses.
+/// For GC: deletes the `macspoofchk` set elements of `network`'s endpoints, except for the endpoints in `valid`. Also
+/// deletes cnm's interface and subnet chains that no network uses.
 pub(crate) fn remove_invalid(
     nft: &mut Nft,
     network: &str,

@@ -31,9 +31,10 @@ const MAX_REQUESTS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
-/// How many attempts of a transaction carry the ruleset's generation, so that any concurrent change makes them fail.
-/// Later attempts omit the generation, to get through on a busy host. They fail only on a real conflict, but such a
-/// failure costs an RCU grace period.
+/// How many attempts of a transaction ask the kernel to refuse it if the ruleset has changed since cnm read it.
+///
+/// On a busy host, this check of the ruleset's generation may never pass, so later attempts omit it. The drawback is
+/// that a real conflict then fails slowly, after an RCU grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
 const RACES: usize = 3;
@@ -61,7 +62,7 @@ enum Outcome {
 #[derive(Debug)]
 pub(crate) struct Nft {
     socket: NetfilterSocket,
-    /// Whether lists may come from the [`cache`].
+    /// Whether dumps, such as a set's elements, may be answered from the [`cache`] instead of by the kernel.
     pub(crate) has_cache: bool,
 }
 
@@ -120,11 +121,14 @@ impl Nft {
         Ok(view)
     }
 
-    /// Plans a transaction and commits it, and plans again if another program has changed something meanwhile.
+    /// Commits the changes that `plan` returns. Calls `plan` again if another program has changed the ruleset
+    /// meanwhile.
     ///
-    /// `plan` returns the generation that it has read, if the steps depend on it, and the steps. An empty list of steps
-    /// is a success. A refused transaction costs 7 to 11 ms (an RCU grace period), unless only its generation is
-    /// outdated. So `plan` should read the state first instead of relying on errors.
+    /// `plan` also returns the ruleset's generation (its version counter) at the time of reading, or `None` if the
+    /// changes are valid for any generation. An empty list of changes is a success.
+    ///
+    /// `plan` should look up what exists instead of relying on errors like `EEXIST`. Such an error costs 7 to 11 ms (an
+    /// RCU grace period), unlike an outdated generation.
     pub(crate) fn transact(
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
@@ -142,7 +146,7 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // An error that persists after several new plans was not caused by a race.
+                // Give up: the transaction has failed on several retries, so a concurrent change is not the cause.
                 Err(error) if races == RACES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -284,7 +288,7 @@ impl Nft {
         };
         let each = |listed: &mut Vec<T>, message: Message<'_>| {
             let rule = message.attributes(HEADER);
-            // Kernels before 5.9 list the rules of all chains if the chain has a hook.
+            // Skip other chains' rules: kernels before 5.9 return them, too, when asked for a base chain's rules.
             if is(rule.find(NFTA_RULE_TABLE), table.name)
                 && chain.is_none_or(|chain| is(rule.find(NFTA_RULE_CHAIN), chain))
             {
@@ -310,8 +314,8 @@ impl Nft {
         cache::CHAINS.get(table, self.generation()?, || self.list_chains(table))
     }
 
-    /// Runs a task that depends only on nf_tables. If the cache is enabled, skips a task that has already run in the
-    /// current generation.
+    /// Runs `task`, whose outcome must depend only on the nftables ruleset. If the cache is enabled, skips the task if
+    /// the ruleset has not changed since the task with this `name` last ran.
     pub(crate) fn once_per_generation(
         &mut self,
         name: &'static str,

@@ -63,8 +63,8 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain that records that iptables masquerades a subnet. Its purpose is to make [`forward_filter`] drop
-/// invalid packets and clamp the MSS for this subnet, too.
+/// An empty chain for a subnet that iptables masquerades instead of nftables. The chain comes with a set element, which
+/// makes [`forward_filter`] drop the subnet's invalid packets and clamp its MSS.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,

@@ -28,8 +28,10 @@ pub(super) static TARGET_PORTS: Set =
 /// socket's buffer.
 const MAX_TARGETS: usize = 800;
 
-/// The maximum number of steps per transaction, unless a single chain needs more. It is high because most steps are
-/// short elements, and because the kernel validates all jumps again for each transaction.
+/// The maximum number of netlink messages per transaction, unless a single chain needs more.
+///
+/// Large transactions are faster, because the kernel validates all jumps once per transaction. This many messages fit
+/// into the socket's buffer, because most only add a small map element.
 pub(super) const TRANSACTION_STEPS: usize = 512;
 
 /// The chain that load-balances one ingress port, or a range of consecutive ports.
@@ -41,7 +43,7 @@ pub(super) struct PortChain<'a> {
     targets: &'a BTreeSet<SocketAddr>,
 }
 
-/// Returns the chains of the ports that have containers, by their names.
+/// Returns the load-balancing chains for `ports`, by chain name. A port that no container serves gets no chain.
 pub(super) fn port_chains(ports: &IngressPorts) -> BTreeMap<String, PortChain<'_>> {
     let mut chains: Vec<PortChain<'_>> = Vec::new();
     for (&(protocol, number), port) in ports.iter().filter(|(_, port)| !port.targets.is_empty()) {
@@ -84,8 +86,10 @@ impl PortChain<'_> {
         self.targets.iter().all(|target| Some(target.port()) == self.targets.first().map(SocketAddr::port))
     }
 
-    /// Whether `next` can share this chain: it has the following host port and the same containers. `TARGET_PORTS`
-    /// holds only one container port per host port, so all containers must use the same port.
+    /// Whether `next` can be merged into this chain: it has the following host port and the same containers.
+    ///
+    /// Each host port must also lead to the same port number in all containers, because a merged chain looks that
+    /// number up by host port alone.
     fn is_continued_by(&self, next: &Self) -> bool {
         self.protocol == next.protocol
             && self.ports.end().checked_add(1) == Some(*next.ports.start())

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use model::Protocol;
 
-/// The ingress ports, by protocol and port number.
+/// The ports that all hosts of an overlay publish. Maps a protocol and host port to the containers that serve it.
 pub type IngressPorts = BTreeMap<(Protocol, u16), PortTargets>;
 
 /// The containers that serve one ingress port, each with its address and port. A container on another host is listed by
@@ -21,8 +21,8 @@ pub struct PortTargets {
     pub standby: BTreeSet<SocketAddr>,
     /// The containers on unreachable hosts. Their established connections are kept, in case the host comes back.
     pub unreachable: BTreeSet<SocketAddr>,
-    /// Whether the first TCP reset of a refusing container is dropped, so that the client repeats its SYN and can reach
-    /// another container.
+    /// Whether a refused TCP connection gets a second try. The firewall then drops the container's first reset, so the
+    /// client repeats its SYN, which can reach another container.
     pub retries: bool,
 }
 

@@ -32,7 +32,8 @@ const PORTS_PER_TRANSACTION: usize = 64;
 /// How often CHECK repeats its comparison if the ruleset changes while it reads.
 const TRIES: usize = 40;
 
-/// Returns the entries that must exist, by host port.
+/// Returns the entries that the maps `published4` and `published6` need for one attachment's published ports, grouped
+/// by host port.
 fn wanted(owner: &Owner, publications: &[&Publication]) -> Entries {
     let mut wanted = Entries::new();
     for entry in Entry::of(owner, publications) {
@@ -45,8 +46,8 @@ fn base() -> Required {
     Required::of_bases(&[&BASE])
 }
 
-/// Returns the elements of `publishers` for the given port ranges of an attachment. `first` is the index of the first
-/// range in the attachment's list.
+/// Returns elements for the map `publishers`, which lists each attachment's host ports as numbered ranges. `tag`
+/// identifies the attachment, and `ranges` are numbered from `first`.
 fn range_elements(tag: &OwnerTag, ranges: &[PortRange], first: usize) -> impl Iterator<Item = Element> {
     ranges.iter().zip(first..).map(move |(range, index)| range.element(tag, index))
 }
@@ -65,8 +66,8 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // `count` is the number of port ranges that the attachment has in the map `publishers`. `listed` holds the ports
-    // that these ranges covered before this call.
+    // The map `publishers` lists each attachment's host ports as ranges. `count` is this attachment's number of ranges
+    // after the previous chunk. `listed` holds the ports that were in its ranges before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
@@ -74,8 +75,8 @@ pub(crate) fn install(
         let mut new_count = 0;
         let mut is_retry = false;
         nft.transact(|nft| {
-            // The first transaction reads all of the attachment's port ranges. Later transactions read only the last
-            // range: DEL deletes that range first, so its absence reveals a concurrent DEL.
+            // For the first chunk of ports, read all port ranges that are recorded for the attachment. For later
+            // chunks, read only the last range, to detect a concurrent DEL: DEL deletes that range first.
             let first = usize::saturating_sub(count, 1);
             let mut registry = Registry::read(nft, &base, &tag, first, chunk)?;
             if count == 0 {
@@ -99,7 +100,7 @@ pub(crate) fn install(
                 replace_holder(holders, &tag, &wanted[port], may_wait)?;
             }
 
-            // Append the ports that `publishers` does not list yet to the attachment's ranges.
+            // Record the attachment's new host ports in the map `publishers`, where DEL looks them up.
             let new = PortRange::cover(chunk.iter().copied().filter(|port| !listed.contains(port)));
             let end = first + registry.ranges.len();
             new_count = end + new.len();
@@ -107,8 +108,8 @@ pub(crate) fn install(
             after.extend(range_elements(&tag, &new, end));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
-            // On a retry, or if a port is already published, ask the kernel which elements really exist. ADD then also
-            // restores elements that another program has changed.
+            // On a retry, or if a port is already published, the NAT maps may not hold the elements in `before`:
+            // another program may have changed them. Then `replace` must look them up in the kernel.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
             steps.extend(replace(nft, before, after, is_uncertain)?);
@@ -131,15 +132,15 @@ fn replace_holder(
     if holders.iter().filter(|entry| entry.is_of(tag)).eq(wanted) {
         return Ok(());
     }
-    // The first container in `holders` gets the port, and later containers wait for it. Count the entries after this
-    // container's last entry, so that its new entries can be inserted ahead of them.
+    // `holders` is the queue for the host port: the first container gets the traffic. Count the entries that wait
+    // behind this container, so that it keeps its place when its entries are replaced.
     let is_of_container = |holder: &Entry| wanted.iter().any(|entry| entry.has_same_container(holder));
     let waiting_count = holders.iter().rev().position(is_of_container).unwrap_or(0);
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // With `may_wait`, a container queues for a port that is taken. That is impossible for ingress ports, because
-        // the other hosts would not know that the container is still waiting.
+        // With `may_wait`, a container may queue for a host port that is taken. That excludes ports that all hosts of
+        // an overlay publish (`ingress`): the other hosts would not know that the container is only waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(conflict(entry, holder));
@@ -180,8 +181,8 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes an attachment's published ports, and returns their redirections. If it has no ports, this takes only one
-/// netlink round trip.
+/// Deletes an attachment's published ports, and returns the deleted port mappings. For an attachment without ports,
+/// this takes only one netlink round trip.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
     let mut deleted = Vec::new();
     while !try_delete(nft, tag, &mut deleted)? {}
@@ -279,7 +280,7 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<HeldPort>, KernelError> {
     Ok(list_entries(nft)?.into_iter().map(port).collect())
 }
 
-/// Lists the redirections of all containers on this host.
+/// Lists every published port on this host, with the container address and port to which it leads.
 pub(crate) fn list_redirections(nft: &mut Nft) -> Result<Vec<Redirection>, KernelError> {
     Ok(list_entries(nft)?.iter().map(Entry::redirection).collect())
 }
