@@ -56,7 +56,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
-    // This key is not `Safety`: if a plugin ignores it, cnm's Kubernetes daemon still adds the same routes.
+    // Ignoring this key does not weaken isolation, because cnm's Kubernetes daemon also adds the `unreachable` routes.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

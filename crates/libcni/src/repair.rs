@@ -66,8 +66,8 @@ pub fn repair(
             return Err(Error::new(Code::UnknownContainer, format!("its interface {} is missing", attachment.ifname)));
         }
         (_, LinkState::Leaving) => return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() }),
-        // The link was moved to another namespace, so the path that ADD got as `CNI_NETNS` may belong to another
-        // container. Repair only the host's side.
+        // The container's interface has left the namespace that ADD got as `CNI_NETNS`. That path may lead to another
+        // container by now, so repair only the host's side.
         (_, LinkState::Moved) if mode != RepairMode::DryRun => RepairMode::HostOnly,
         _ => mode,
     };
@@ -75,14 +75,14 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
-    // `cnm repair --watch` (`HostOnly`) can race with the runtime's DEL, and restore rules that DEL has just removed.
-    // The main plugin, like `bridge`, gets DEL last, and cnm's version of it then removes such rules again. Another
-    // project's version would leave them behind, so skip the container if that version is installed.
+    // `cnm repair --watch` (`HostOnly`) can race with DEL, and restore rules that DEL has just removed. cnm's main
+    // plugins, like `bridge`, remove such rules at the end of DEL. Other projects' main plugins do not, so skip their
+    // containers.
     if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
-    // A container that has renamed its interface manages the interface itself. Only the host's end of cnm's veth pair
-    // can still be compared with the saved result.
+    // If the container has renamed its interface, leave that interface alone, and check only the host's side. That
+    // requires a veth pair that cnm has created; without one, skip the container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     if is_renamed && !matches!((endpoint.link_state, &endpoint.link), (LinkState::Marked, Some((Netns::Host, _)))) {
@@ -92,8 +92,8 @@ pub fn repair(
         return Ok(report);
     }
 
-    // Replace the saved `acceptPublishedPorts` with the network's current value. All containers of a network share its
-    // accept rules, so the saved value would undo a later change of the key.
+    // `network` is the configuration from the time of ADD. Take `acceptPublishedPorts` from the current file instead:
+    // the key applies to the whole network, so repairing with the old value would undo the administrator's change.
     let saved_value = setting_of(&network);
     let certainty = runtime.update_published_ports(&mut network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
@@ -104,8 +104,8 @@ pub fn repair(
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
-    // A path like `/proc/PID/ns/net` may lead to another container, because PIDs are reused. Only the container's link
-    // proves that the path is right, and drivers like `none` create no link.
+    // Repair only if the namespace certainly belongs to this container. `/proc/PID/ns/net` may not, because PIDs are
+    // reused. Finding the container's interface there is the proof, but drivers like `none` create no interface.
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
@@ -142,9 +142,8 @@ pub fn repair(
         }
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
-        // If the network's file is missing or invalid, the saved `acceptPublishedPorts` may be outdated: the
-        // administrator may have closed the ports since. So if closed ports are the only difference, do not reopen
-        // them.
+        // If the network's file is missing or invalid, the current value of `acceptPublishedPorts` is unknown. The
+        // administrator may have set it to false since ADD. So do not repair a firewall that is correct for false.
         let is_uncertain = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
         if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
             continue;

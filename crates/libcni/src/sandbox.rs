@@ -80,7 +80,8 @@ impl Sandbox {
     /// # Errors
     /// Code 8 if the sandbox's path is not a network namespace.
     pub fn open(&self) -> Result<Linux, Error> {
-        // The plugin `host` needs the host's network namespace. Other plugins refuse it.
+        // Accept the host's own network namespace, because the plugin `host` needs it. The other plugins refuse that
+        // namespace themselves.
         let sandbox = linux::Sandbox::open_allowing_host(&self.path).map_err(|error| self.open_error(&error))?;
         Linux::open(Some(sandbox)).map_err(|error| self.kernel_error(&error))
     }
@@ -144,8 +145,9 @@ fn without_var(path: &str) -> &str {
     if path.starts_with("/var/run/") { &path["/var".len()..] } else { path }
 }
 
-/// Removes `.`, `..` and double slashes without looking at the file system, like Go's `filepath.Abs`. cnitool hashes
-/// such a path.
+/// Makes `path` absolute, and removes `.`, `..` and double slashes without looking at the file system.
+///
+/// The result must equal Go's `filepath.Abs`, so that cnm and cnitool derive the same container id from a path.
 fn absolute_path(directory: &Path, path: &str) -> String {
     let mut absolute = PathBuf::from("/");
     for component in directory.join(path).components() {

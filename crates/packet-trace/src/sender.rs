@@ -73,8 +73,10 @@ struct Tunnel {
 }
 
 impl<'a> Arrival<'a> {
-    /// Finds out where a packet from `source` to `destination` arrives. `target` is the container that has the address
-    /// `destination`, and `interface` is the user's choice.
+    /// Prepares to inject test packets at the link where a real packet from `source` to `destination` would arrive.
+    ///
+    /// `target` is the container that has the address `destination`. `interface` names the link, if the user has chosen
+    /// one.
     pub(crate) fn open(
         host: &'a Namespace,
         target: Option<&'a Namespace>,
@@ -118,16 +120,18 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Returns where the tracer drops the packets of `signature`. Replies and ICMP errors are dropped before they
-    /// leave, because the imitated machine must not get answers to a probe that it has not sent.
+    /// Returns where `cnm trace` drops the packets that match `signature`.
+    ///
+    /// The test packet has another machine's source address, but that machine has not sent it. So replies and ICMP
+    /// errors are dropped before they leave.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_answer = matches!(signature.role, Role::Reply | Role::Error);
         if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }
 
-/// Whether a container's `veth` leads to a bridge, and its next hop is not the host. `gateway` is `None` for a
-/// destination on the same link.
+/// Whether the host only bridges the packets that a container sends through `veth`, and does not route them. `gateway`
+/// is the container's next hop, or `None` for a destination on the same link.
 fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool {
     host.peer_of(veth).is_some_and(|peer| peer.master != 0)
         && gateway.is_none_or(|gateway| host.link_with(gateway).is_none())
@@ -174,8 +178,10 @@ fn find_tunnel(
             return None;
         }
 
-        // Choose the inner frame's receiver. In an overlay, it is the container or else the bridge. If the VXLAN device
-        // has no bridge, it is that device itself.
+        // Choose the link whose MAC address is the destination of the frame inside the VXLAN packet:
+        // - the target container's interface, if it is on the VXLAN device's bridge;
+        // - otherwise that bridge;
+        // - without a bridge, the VXLAN device itself.
         let bridge = host.links.get(&link.master);
         let is_on_bridge = |veth: &&Link| host.peer_of(veth).is_some_and(|peer| peer.master == link.master);
         let container = target.and_then(|target| target.link_with(destination)).filter(is_on_bridge);

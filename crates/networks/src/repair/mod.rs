@@ -42,7 +42,8 @@ pub enum Outcome {
     Disconnected,
     /// These differences were repaired, or would be in a dry run.
     Repaired(Vec<Error>),
-    /// The repair failed with these errors. The differences that the network's other plugins found were still repaired.
+    /// The repair failed with these errors. If only one plugin has failed, the network's other plugins may still have
+    /// repaired their part.
     Failed(Vec<Error>),
 }
 
@@ -77,9 +78,9 @@ pub(crate) fn repair_attachments(
     mode: RepairMode,
 ) -> Vec<Outcome> {
     let runtime = &runtime.batched();
-    // COMPAT(0.1.0-beta): networks with that version's firewall rules need a REPAIR to convert the rules, although
-    // CHECK passes. The mode `Everything` forces that REPAIR. List these networks before any repair: after the first
-    // container's REPAIR, a network looks upgraded, although its other containers still need one.
+    // COMPAT(0.1.0-beta): that version's firewall rules have an older layout, which only REPAIR converts. CHECK accepts
+    // the old layout, so force a REPAIR for these networks. List them before repairing anything: the first container's
+    // REPAIR makes its whole network look converted.
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the newer containers
@@ -141,7 +142,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
             && !definitions::is_defined(&network.name)
     });
     if !missed_overlays.is_empty() {
-        // The lock keeps other commands from removing an overlay while it is advertised.
+        // Keep other commands from removing an overlay while this function passes its definition to the cluster.
         let _lock = runtime.lock_configurations()?;
         missed_overlays.iter().filter(|network| network.file.exists()).for_each(definitions::define_existing);
     }
@@ -170,7 +171,8 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     }
 }
 
-/// Repairs one attachment. Its saved result is read again first, because it may have changed since it was `listed`.
+/// Repairs the attachment `listed`. Reads its saved CNI result again first, because the container may have been
+/// disconnected or reconnected since the caller read it.
 fn repair_attachment(
     runtime: &Runtime,
     locator: &Locator,
@@ -179,9 +181,8 @@ fn repair_attachment(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     let endpoint = locator.locate(listed);
-    // Locking creates a file, and `cnm repair --watch` (`HostOnly`) must leave no file on a host that uses only the
-    // reference plugins. A missing link may have belonged to those plugins, so take no lock for it. That is safe,
-    // because a missing link is only reported, not repaired.
+    // `cnm repair --watch` (`HostOnly`) only reports a container whose interface is missing, so it needs no lock then.
+    // Locking would create a lock file, even on a host whose containers do not use cnm's plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
     let Some(attachment) = runtime.cache.read_again(listed) else {
@@ -221,8 +222,8 @@ fn repair_attachment(
     Ok(report)
 }
 
-/// Restores the order of a sandbox's default routes that `--gw-priority` has set. If the wrong order is the only
-/// damage, it is added to `differences`.
+/// Puts a sandbox's default routes back into the order that `--gw-priority` has set. `differences` holds the faults
+/// that the plugins have found. If it is empty, a wrong order is reported there.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,

@@ -45,7 +45,7 @@ use crate::{cni_status, store};
 
 /// The subjects that `cnm status` can never check. They are listed under "not examined".
 const NEVER_EXAMINED: &str = "single rules of other firewalls, routes by packet marks, and what is beyond the hosts";
-/// The label for the plugins' STATUS calls in the lines `examined:` and `not examined:` of `cnm status`.
+/// How `cnm status` describes the CNI STATUS check to the user, as in `examined: that containers can be started`.
 const STATUS_SUBJECT: &str = "that containers can be started";
 
 /// The state of one network on this host.
@@ -105,7 +105,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let is_agent_down = report.add_cluster(&networks);
     let findings = &mut report.findings;
     if !is_agent_down {
-        // Report local networks that have the name of one of the cluster's overlays, but another driver.
+        // Report name clashes: the cluster has an overlay, and this host has a non-overlay network of the same name.
         for network in remote_overlays::hiding(&networks) {
             findings.add(network_problem(&network.name, remote_overlays::hiding_error(network)));
         }
@@ -149,8 +149,10 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Rates an invalid configuration file: an error if pods need the file, or if it names a network that has containers
-/// but no valid file. Otherwise a warning.
+/// Returns the severity of an invalid configuration file. It is a warning, except in two cases:
+///
+/// - The file configures the network of Kubernetes pods.
+/// - The file mentions a network that has containers, and no valid file defines that network.
 fn invalid_file_severity(runtime: &Runtime, file: &Path, networks: &[NetworkConfig]) -> Severity {
     let text = String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
     let has_containers =
@@ -249,8 +251,8 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     }
 
     let probes = probes::run(std::slice::from_ref(&network), &attachments, Ports::OfNetworks);
-    // COMPAT(0.3.0): if a firewall chain drops the network's packets by default, return an error with code 51 instead
-    // of a report. Scripts that were written for that release expect the error.
+    // COMPAT(0.3.0): that release fails with code 51 if a firewall's policy or catch-all rule drops the network's
+    // packets. Scripts may rely on that, so return the same error instead of a report.
     if findings.problems.is_empty()
         && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_by_default)
     {

@@ -31,7 +31,7 @@ pub(super) enum Event {
     PodmanNetworks,
     /// A runtime has saved or deleted the result of an ADD.
     SavedResults,
-    /// The host's firewall settings have changed, or `acceptPublishedPorts` in the file of a network.
+    /// `cnm-firewall.json` has changed, or the key `acceptPublishedPorts` has changed in a network's configuration.
     FirewallSettings,
 }
 
@@ -85,8 +85,8 @@ impl Suspicion {
     /// harmless, the watcher reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (extent, cause) = match event {
-            // Ignore a container's deleted veth: either the container has stopped, or only a new ADD can reconnect it.
-            // cnm puts its veths in a link group other than the default 0.
+            // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
+            // a veth is recognised by its link group, which cnm sets to a value other than 0.
             Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
                 return None;
             }
@@ -147,9 +147,8 @@ impl Suspicion {
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label by which the watcher recognises
     /// repetitions of the event.
     fn add_link(&mut self, link: Link) -> String {
-        // The watcher reacts more slowly when harmless events with the same `kind` recur. For cnm's links, the kind is
-        // the link's name. For other links, it is the link's type: programs like Docker keep creating links with new
-        // names, so a name would never recur.
+        // `kind` labels the event, so that the watcher can back off from harmless events that recur. Label cnm's links
+        // by name. Label other links by type, like `veth`, because programs like Docker give each link a new name.
         let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =

@@ -114,8 +114,8 @@ impl Round<'_> {
         let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
-            // Skip other projects' containers. `Marked` and `Moved` links have cnm's name or alias, and a `Missing`
-            // link may have been cnm's.
+            // Skip containers that another project's plugin has connected. In the states `Marked` and `Moved`, cnm has
+            // created the container's link. If the link is `Missing`, its creator is unknown.
             let may_belong_to_cnm =
                 matches!(endpoint.link_state, LinkState::Marked | LinkState::Moved | LinkState::Missing);
             if !may_belong_to_cnm || endpoint.netns_state != NetnsState::Exists {
@@ -154,9 +154,8 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks that may be damaged: those with an attachment
-    /// that was not found intact. An attachment whose repair merely fails again is no sign of new damage, and does not
-    /// count.
+    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
+    /// network is listed if one of its attachments was not found intact, unless that is only a repeated failure.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
@@ -201,7 +200,8 @@ impl Round<'_> {
         (repaired, damaged_networks)
     }
 
-    /// Handles the overlays that podman has created or removed, and returns the names of the new overlays.
+    /// Cleans up after the overlays that podman has removed, and saves a copy of each new overlay's configuration.
+    /// Returns the names of the new overlays.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.suspicion.has_podman_changed
             || self.suspicion.extent != Extent::None

@@ -119,8 +119,8 @@ impl PodmanNetwork {
         // Ignore an unknown `mode` here: `options::parse` reports it later.
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
-        // A network with subnets may also be saved with the IPAM driver `dhcp`, only to keep podman from assigning
-        // addresses. So the network really uses DHCP only if it has no subnets.
+        // cnm's podman driver also sets the IPAM driver `dhcp` on networks with subnets, only to keep podman from
+        // assigning addresses. So a network really uses DHCP only if it has no subnets.
         let wants_dhcp = self.ipam_driver() == IpamDriver::Dhcp;
         NewNetwork {
             name: self.name.clone(),
@@ -181,11 +181,11 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // COMPAT(0.1.0-beta): networks created by that version have no key `mtu`, and keep the kernel's default MTU. Later
-    // versions save `mtu=0` by default, which this call replaces with the MTU of the running containers or the uplink.
+    // Replace the placeholder `mtu=0` with the MTU of the running containers, or else of the uplink.
+    // COMPAT(0.1.0-beta): that version saves no placeholder, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {
-        // Rootless podman cannot write to the default directory.
+        // Rootless podman cannot write to the directory in which `host-local` normally saves its addresses.
         conflist.set_reservation_directory(&state_directory().join("networks"));
     }
     network.add_routes(driver, &mut conflist)?;

@@ -94,15 +94,14 @@ pub(super) fn explain(
     Ok(CutOff { network: network.name.clone(), error, is_by_default })
 }
 
-/// Whether a forward chain has dropped a probe by its default: by its policy, or by a rule that every packet reaches
-/// unless an earlier rule decides.
+/// Whether a test packet was dropped by a forward chain's policy or catch-all rule, and not by a rule with conditions.
 fn is_by_default(cause: &Cause) -> Result<bool, Error> {
     if !cause.is_in_forward_hook {
         return Ok(false);
     }
     let Some(rule) = &cause.rule else {
-        // No traced rule has dropped the probe, but the kernel does not trace the legacy iptables. If its `FORWARD`
-        // chain drops by default, assume that this default is the cause.
+        // The trace shows no rule that has dropped the test packet, but it cannot see `iptables-legacy`. So blame the
+        // legacy `FORWARD` chain if its policy or a catch-all rule drops packets.
         return Ok(default_drop_chains()
             .unwrap_or_default()
             .iter()
@@ -116,8 +115,8 @@ fn is_by_default(cause: &Cause) -> Result<bool, Error> {
     Ok(rule.matched.is_unconditional()?)
 }
 
-/// Returns a warning if another firewall's chain drops by default, and cnm adds no accept rules for the network. This
-/// check replaces the probe for a network that cannot be probed.
+/// Returns a warning if another firewall drops forwarded packets by a policy or catch-all rule, and cnm does not exempt
+/// the network. Used when no test packet can be sent for the network.
 pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Option<Error> {
     if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
         return None;
@@ -152,8 +151,8 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
     };
 
-    // If the network sets `gatewayModeIPv4` or `gatewayModeIPv6` for each subnet, cnm's own table filters its incoming
-    // packets, so this chain may accept them all. Otherwise, accept only replies and published ports.
+    // With `gatewayModeIPv4` or `gatewayModeIPv6`, cnm itself filters the packets to a subnet. If that covers all
+    // subnets, advise accepting every packet to the network. Otherwise, advise only replies and published ports.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
     let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
         vec![from, to]

@@ -74,7 +74,8 @@ impl Prober<'_> {
             return Ok(None);
         };
         let published = SocketAddr::new(port.host.unwrap_or(uplink_address), port.port);
-        // A port that is published on another interface than the uplink may be meant for that interface's LAN.
+        // If the port is published at an address that is not the uplink's, the firewall may admit only clients from
+        // that address's LAN. So also try a source address from that LAN.
         if self.host.link_with(published.ip()) != self.host.link_with(uplink_address) {
             strangers.extend(find_lan_stranger(self.host, published.ip()));
         }
