@@ -47,8 +47,8 @@ impl<'kernel> Session<'kernel> {
         self.state.links.iter().any(|cached| cached.created && cached.link.name == name)
     }
 
-    /// Stores `mtu` in the cache entries whose MTU is still unknown (0). These entries are new veths that have the
-    /// kernel's default MTU.
+    /// Fills in `mtu` for the cached links whose MTU is unknown (0). These are the ends of a veth pair that was just
+    /// created without an explicit MTU.
     pub(crate) fn set_unknown_mtu(&mut self, mtu: u32) {
         for cached in self.state.links.iter_mut().filter(|cached| cached.link.mtu == 0) {
             cached.link.mtu = mtu;
@@ -171,7 +171,7 @@ impl<'kernel> Session<'kernel> {
         self.kernel.apply(netns, &[change]).into_iter().next().unwrap_or(Ok(()))
     }
 
-    /// Writes the sysctls that a new link gets once.
+    /// Writes the sysctls that are set only once, right after a host link is created.
     pub(crate) fn write_initial_sysctls(&mut self, spec: &LinkSpec) -> Result<(), Error> {
         for (key, value) in &spec.initial_sysctls {
             self.write_sysctl(&Sysctl::optional(Netns::Host, key, value))?;

@@ -15,13 +15,16 @@ const TICKS_IN_8_US: u64 = 125;
 const TICKS_PER_SECOND: u64 = 15_625_000;
 /// The longest burst duration, in packet scheduler ticks, on kernels that store it as a 32-bit number of nanoseconds.
 const LONGEST_BUFFER: u32 = u32::MAX >> 6;
-/// The burst, in bytes, that container runtimes pass if the user has set none. The library go-cni uses 2^32 - 1 bits.
+/// The placeholder that runtimes with the library go-cni pass if the user has set no burst: 2^32 - 1 bits, converted to
+/// bytes.
 const UNSET_BURST: u32 = u32::MAX / 8;
-/// The burst, in bytes, that CRI-O passes with every bandwidth annotation: (2^32 - 1) * 8 - 1 bits.
+/// The placeholder that CRI-O passes as the burst of every pod with a bandwidth annotation, converted from bits to
+/// bytes.
 const UNSET_BURST_OF_CRI_O: u32 = u32::MAX - 1;
 /// The largest packet before segmentation (GSO), 64 KiB. A smaller token bucket would never let such a packet pass.
 const LARGEST_PACKET: u64 = 65_536;
-/// The queue holds the burst plus the traffic of 1/40 second (25 ms of latency), as in the reference plugin.
+/// A rate divided by this number gives the bytes of 25 ms. As in the reference plugin, a queue holds that many bytes
+/// plus the burst.
 const WAITS_PER_SECOND: u64 = 40;
 /// The rate of the class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
@@ -154,7 +157,7 @@ impl LimitedTraffic {
 /// Limits for the traffic between a sandbox and the host. They are set on the host's end of the veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shaping {
-    /// The attachment. Its interface in the sandbox must be one end of a veth pair.
+    /// Identifies the container interface whose traffic is limited. It must be one end of a veth pair.
     pub owner: Owner,
     /// Names of the host's links in prevResult. The host's end of the veth pair must be one of them.
     pub ports: Vec<String>,
@@ -193,7 +196,7 @@ pub struct SubnetFilter {
     pub subnet: IpNet,
     /// Whether the filter matches the source or the destination address.
     pub address: PacketAddress,
-    /// Minor number of the class.
+    /// The minor number of the htb class that gets the matching packets.
     pub class: u16,
 }
 
@@ -210,8 +213,9 @@ pub enum QdiscChange {
     CreateHtb(u16),
     /// Creates a class of the htb.
     CreateClass(HtbClass),
-    /// Creates a bfifo for a class of the htb: minor number of the class, and the bytes that may wait. Without it, the
-    /// queue has the length `txqueuelen` of the link, which may be 0.
+    /// Creates a queue (bfifo) for an htb class. The values are the class's minor number and the queue's size in bytes.
+    ///
+    /// The class's default queue would have the link's `txqueuelen` as its size, which may be 0.
     CreateBfifo(u16, u32),
     /// Creates a filter of the htb.
     CreateFilter(SubnetFilter),

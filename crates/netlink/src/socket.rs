@@ -73,8 +73,10 @@ impl Netlink {
         Batch::new(self.sequence)
     }
 
-    /// Returns an empty batch for one message that another process sends on this socket. Its replies may arrive at any
-    /// time, so it gets a sequence number that no other request has.
+    /// Returns an empty batch for one message that a child process will send on this socket.
+    ///
+    /// The kernel's reply may arrive during any later request, so the message gets a sequence number that no other
+    /// request has.
     pub const fn batch_for_other_process(&mut self) -> Batch {
         self.sequence = self.sequence.wrapping_add(1);
         Batch::new(self.sequence ^ (1 << 31))

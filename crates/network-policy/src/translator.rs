@@ -25,8 +25,7 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// For each address set in `ruleset.members`, the definition of which addresses belong to it. Both maps have the
-    /// same keys.
+    /// The selector of each address set in `ruleset.members`, such as "pods with the label `app=web`".
     groups: BTreeMap<Condition, Group>,
 }
 
@@ -77,7 +76,7 @@ impl Translator {
     }
 
     /// Computes what each local pod may send and receive, and stores that in `ruleset.filters`, which must be empty.
-    /// Also fills the address sets that no filter has used before.
+    /// Also computes the contents of each new address set to which these filters refer.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
         // Pods that are selected by the same policies share a filter.

@@ -106,8 +106,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         // The lock keeps a concurrent repair from restoring what this DEL deletes. Continue even if the lock cannot be
         // taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
-        // Remove the objects that a chained plugin's REPAIR has restored, because that plugin's DEL may have run before
-        // the repair.
+        // Chained plugins, like `portmap`, get DEL before this plugin. A repair may have restored their rules in
+        // between, so delete what it has restored.
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();

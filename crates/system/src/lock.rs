@@ -55,7 +55,7 @@ static TIMED_OUT: AtomicBool = AtomicBool::new(false);
 enum Lock {
     /// A lock on the whole file, by flock(2).
     File(LockMode),
-    /// `F_OFD_SETLK` of fcntl(2) for the byte at this offset. The file can be shorter.
+    /// A lock on the byte at this offset, by `F_OFD_SETLK` of fcntl(2). The offset may be beyond the end of the file.
     Byte(libc::off_t, LockMode),
 }
 
@@ -121,7 +121,8 @@ fn timeout() -> Duration {
     PROCESS_TIMEOUT.get().copied().unwrap_or(TIMEOUT)
 }
 
-/// Takes the host lock. It is released when the returned file is closed.
+/// Takes the host-wide lock for the links and firewall rules that containers share. It is released when the returned
+/// file is closed.
 ///
 /// # Errors
 /// If the file cannot be opened, or if another process holds the lock for more than 30 seconds.
@@ -195,8 +196,8 @@ fn open(path: &str) -> Result<File, KernelError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
     let opened = match options.open(path) {
-        // The path is a symbolic link. Under RootlessKit it leads to root's lock file, so `run_path` selects a separate
-        // file for the user.
+        // ELOOP means that `path` is a symbolic link. RootlessKit fills a user's `/run` with links to root's files, so
+        // use the user's own lock file, which `run_path` returns.
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };

@@ -211,8 +211,8 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // `longest` is `None` if the gateway is outside of the link's subnets. The gateway then has a host route, as in
-        // many clouds.
+        // `longest` is the most specific subnet through which the host reaches the gateway. In many clouds there is
+        // none: the gateway has its own /32 or /128 route, which the new subnet cannot override.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(is_lost) {
             lost.push((route.link, format!("the host's default gateway {gateway}")));

@@ -15,10 +15,10 @@ use super::link_errors::{self, other_network};
 use crate::errors::{drift, missing};
 use crate::session::Session;
 
-/// Creates a shared link, or completes one that exists.
+/// Creates and configures a host link that a network's containers share, such as a bridge.
 ///
-/// A shared link is created down, configured, and brought up last. So if it is down, another process is at work on it
-/// or was killed. This call then configures the link, too; every step is idempotent.
+/// The link is brought up last. So an existing link that is down may be half configured, by a concurrent or killed
+/// process. This call then configures the link again, which is harmless.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,
@@ -87,7 +87,7 @@ pub(crate) fn check_available(
     }
 }
 
-/// Fails if an existing link belongs to another network, or cannot become what is described.
+/// Fails if an existing link belongs to another network, or differs from `spec` in a setting that ADD does not correct.
 fn check_usable(
     session: &mut Session<'_>,
     network: &str,
@@ -102,7 +102,7 @@ fn check_usable(
             .with_details("give each network devices of its own, or remove the other network first"));
     }
 
-    // Leave the settings that `ensure` corrects on an existing link out of the comparison.
+    // Do not compare these four settings, because `ensure` can correct them on an existing link.
     let created = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
     compare_link(link, &created, index_of_attached(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
@@ -127,7 +127,8 @@ fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac)
 
 fn set_announcements(session: &mut Session<'_>, keys: &[String], value: &str) {
     for key in keys {
-        // Ignore errors: without an announcement, the endpoints ask for the address again after 40 seconds.
+        // Ignore errors: even if the bridge's new MAC address is not announced, the containers learn it by ARP or NDP
+        // after 40 seconds.
         let _ = session.kernel.set_sysctl(Netns::Host, key, value);
     }
 }
@@ -163,7 +164,7 @@ fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, Kern
         return Ok(None);
     };
     let link = session.kernel.link(Netns::Host, &LinkName::Index(peer.parent))?;
-    // Cache the link under the described name, by which the network's other resources refer to it.
+    // The kernel has another name for this link. Cache it as `spec.name`, because later lookups use that name.
     let link = link.map(|link| Link { name: spec.name.clone(), ..link });
     if let Some(link) = &link {
         session.add_known(Netns::Host, link.clone());

@@ -30,8 +30,8 @@ impl<D: Driver> Verbs<'_, D> {
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        // Nomad's reduced CHECK (`Scope::Essentials`) skips DHCP. The reference plugin's daemon may hold the lease, so
-        // cnm's check could fail, and Nomad would kill a working container.
+        // Under Nomad (`Scope::Essentials`), do not check a DHCP lease. The check could fail merely because the
+        // reference plugin's DHCP daemon holds the lease, and Nomad kills a container whose CHECK fails.
         if let Some(ipam) = ipam.filter(|ipam| scope != Scope::Essentials || !ipam.is_dhcp()) {
             ipam.check()?;
         }
@@ -43,7 +43,7 @@ impl<D: Driver> Verbs<'_, D> {
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
-        // Nomad's reduced CHECK only requires that the link exists and has its addresses.
+        // Under Nomad (`Scope::Essentials`), check only that the container's interface exists and has its addresses.
         if scope == Scope::Essentials {
             match &endpoint.link {
                 Some(link) if link.netns == Netns::Host => drop(on_host::find_recorded(session, link, previous)?),
@@ -64,9 +64,8 @@ impl<D: Driver> Verbs<'_, D> {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
                 let port = on_host::check(session, owner, link, previous, interface, scope)?;
-                // Check that the veth's alias lists the network's links that other programs have created. An outdated
-                // list must not fail a runtime's CHECK, so check it only in `Scope::Host`, which only cnm itself
-                // requests.
+                // The veth's alias records which of the network's links, such as its bridge, cnm did not create. An
+                // outdated alias does not affect traffic, so only cnm's own checks (`Scope::Host`) report it.
                 if scope == Scope::Host {
                     check_foreign_links(session, &port, &network)?;
                 }
@@ -76,8 +75,8 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // A driver without a link (`loopback`) must not check the interface's addresses: another plugin of the list,
-        // such as `bridge`, owns the interface.
+        // Skip the addresses of `CNI_IFNAME` for a plugin like `loopback`: another plugin, such as `bridge`, has
+        // created that interface.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -120,9 +119,11 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks that the alias of the veth `port` lists the network's links that another program has created, such as an
-/// administrator's bridge. After such a link is deleted, only this list shows `cnm repair --watch` that the link was
-/// not cnm's. Endpoints of earlier releases lack the list.
+/// Checks that the alias of the veth `port` names each link of the network that cnm did not create, such as an
+/// administrator's bridge.
+///
+/// If such a link is deleted, the alias tells `cnm repair --watch` not to recreate it. Earlier releases did not write
+/// these names.
 fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

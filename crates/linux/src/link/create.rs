@@ -47,7 +47,8 @@ impl Creation<'_> {
             self.create_in_sandbox(sockets, references)
         } else {
             if let (Netns::Sandbox, Some(sandbox)) = (requested_in, sandbox) {
-                // GC finds the sandbox's links by its netns ID. Ignore a refusal: the sandbox then already has an ID.
+                // Give the sandbox a netns ID, which GC needs to find the link from the host. Ignore the kernel's
+                // refusal: it means that the sandbox already has an ID.
                 let _ = sockets.send(Netns::Host, &self.what, |batch| netns_id::assign(batch, sandbox))?;
             }
             match &spec.kind {
@@ -149,8 +150,9 @@ impl Creation<'_> {
         }
     }
 
-    /// Requests a link in the sandbox under `name`, and a netns ID for the sandbox, by which GC finds the link later.
-    /// The inner error is the kernel's reply to the request for the link.
+    /// Asks the kernel to create the link `name` in the sandbox. The inner error is the kernel's refusal.
+    ///
+    /// Also gives the sandbox a netns ID, which GC needs to find the link from the host.
     fn request_in_sandbox(
         &self,
         sockets: &mut Sockets,

@@ -59,9 +59,10 @@ fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
 }
 
-/// Returns the links in the namespace `netns_id`, and asks the kernel to list only links of `kind`. Each link's
-/// `parent_netns` is converted to the host's view, in which `None` means the host. `host_id` is the netns ID of the
-/// host's own namespace; it is updated if the kernel assigns that ID during the dump.
+/// Returns the links in the network namespace `netns_id`. `kind` is passed to the kernel as a filter.
+///
+/// A link whose parent is on the host gets `parent_netns: None`. Such a parent is recognised by `host_id`, the netns ID
+/// of the host's own namespace. This function fills in `host_id` if the kernel assigns that ID during the dump.
 fn list(
     sockets: &mut Sockets,
     netns_id: i32,

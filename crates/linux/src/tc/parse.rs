@@ -30,7 +30,7 @@ pub(super) enum Filter {
     Redirect(u32),
     /// Puts the packets of a subnet into a class.
     Select(SubnetFilter),
-    /// A filter that no plugin creates.
+    /// Any other filter. The plugin `bandwidth` does not create such filters.
     Other,
 }
 

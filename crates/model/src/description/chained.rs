@@ -27,8 +27,8 @@ pub struct Adjustment {
 pub enum Cleanup {
     /// Firewall rules.
     Firewall(PluginRules),
-    /// The link settings that `tuning` changed in the sandbox, and its `unreachable` routes. The value is the directory
-    /// of the file from which the original settings are restored.
+    /// The changes of the plugin `tuning` in the sandbox: link settings and `unreachable` routes. The string is the
+    /// directory in which ADD has saved the link's original settings.
     Tuning(String),
     /// Limits for the traffic between the sandbox and the host.
     Shaping,
