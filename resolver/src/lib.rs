@@ -103,8 +103,8 @@ fn run() -> io::Result<()> {
 
     let directory = Directory::unlocked();
     directory.create()?;
-    // After an upgrade, a resolver executes the new binary and passes on its sockets. The resolver of 0.1.0 does not,
-    // so copy its sockets and stop it.
+    // If a resolver of version 0.1.0 is running, copy its sockets and stop it. Later versions need no such help on an
+    // upgrade: they execute the new binary, which inherits their sockets.
     descriptors.extend(upgrade::replace_0_1_0(&directory)?);
     let mut inherited = InheritedSockets::new(descriptors);
     let lock_file = match inherited.lock.take() {

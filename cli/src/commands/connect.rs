@@ -67,7 +67,7 @@ fn run_disconnect(
 
     let Attachment { network, ifname, .. } = &attachment;
     let sandbox = &selector.sandbox;
-    // `is_saved` means that the saved result of an ADD was found. The plugins' DEL has run in either case.
+    // Without a saved result of ADD, the sandbox counts as not connected. The plugins' DEL has run anyway.
     let text = if is_saved {
         style.green(&format!("{ifname} of {sandbox} is disconnected from {network}"))
     } else {

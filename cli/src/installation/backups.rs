@@ -25,10 +25,9 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
-        // COMPAT(0.2.0): up to this release, cnm's plugins are hard links to one file. If `cp` has overwritten one link
-        // with another project's plugin, every plugin name leads to that one binary. Do not back up these links:
-        // restoring them would install the binary under wrong names. They are recognised by sharing their inode with
-        // `UNIQUE_PLUGIN`, a name that only cnm installs.
+        // COMPAT(0.2.0): releases up to 0.2.0 install all plugins as hard links to one file. Copying another project's
+        // `bridge` over one link therefore turns every plugin into that `bridge`, which is not worth a backup. So skip
+        // the hard links of `UNIQUE_PLUGIN`, a plugin that only cnm installs.
         if metadata.nlink() > 1 && is_link_of(&metadata, &path.with_file_name(UNIQUE_PLUGIN)) {
             continue;
         }
@@ -72,8 +71,8 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
     transaction.stage(&backup, Content::Link(plugin))
 }
 
-/// Moves the backups of `plugins` back, and returns the restored paths. If another installer has overwritten a plugin
-/// meanwhile, both its file and the backup stay.
+/// Moves the backups of `plugins` back, and returns the restored paths. Skips a plugin that another installer has
+/// overwritten since `cnm install`, and keeps that plugin's backup.
 pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     let foreign = foreign_files(plugins)?;
     let mut restored = Vec::new();

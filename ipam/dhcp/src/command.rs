@@ -35,7 +35,7 @@ struct Arguments {
     pid_file: Option<PathBuf>,
     /// The descriptor of an inherited listening socket (`-listener`).
     ///
-    /// COMPAT(0.1.0): only that release's plugin passes this argument.
+    /// COMPAT(0.1.0): only that release's plugin opens the socket itself, and starts the daemon with this argument.
     listener: Option<i32>,
 }
 

@@ -72,9 +72,9 @@ pub(crate) struct Lease {
     /// The inode of the network namespace. It reveals that a path like `/proc/PID/ns/net` was reused for another
     /// namespace.
     pub(crate) inode: u64,
-    /// The container's interface.
+    /// The index and MAC address of the container's interface.
     ///
-    /// COMPAT(0.1.0): `None` in that release's lease files.
+    /// COMPAT(0.1.0): that release does not save them, so its lease files give `None`.
     pub(crate) link: Option<LinkIdentity>,
     /// The metric of the routes.
     pub(crate) priority: u32,

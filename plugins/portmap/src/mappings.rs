@@ -19,8 +19,8 @@ pub(crate) struct Mapping {
 /// How to handle a port mapping that cannot be published, from strictest to most lenient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unusable {
-    /// ADD fails. `cnm connect` and cnm's Docker and podman drivers select this with the key `STRICT_PORTS`, because
-    /// the user has requested the port in this network.
+    /// ADD fails if the port cannot be published. `cnm connect` and cnm's Docker and podman drivers ask for this with
+    /// the key `STRICT_PORTS`, because their user has chosen this very network for the port.
     Refuse,
     /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
     /// container to each of its networks, and another network may be able to publish the port.
@@ -166,7 +166,7 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
                      {right} addresses only"
                 ))
                 .with_details(format!("use an {right} address of the host, or give the network an {wrong} subnet"));
-                // For `::`, warn instead of failing, because earlier releases accepted it.
+                // Earlier releases accept the `hostIP` `::` for a container without IPv6, so at most warn about it.
                 let handling = if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable };
                 handling.report(error)?;
             }

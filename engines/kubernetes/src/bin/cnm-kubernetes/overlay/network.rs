@@ -75,7 +75,7 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
     }
 
     network_file::install(serde_json::from_str(wanted)?)?;
-    // `--ingress` is named after overlays with a routing mesh, which must exist on hosts without containers. It sets up
-    // an overlay that is a pod network in the same way.
+    // Despite its name, `--ingress` also applies to a pod network: it creates the overlay's links and rules on a node
+    // that has no pod yet.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)
 }
