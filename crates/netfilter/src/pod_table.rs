@@ -227,8 +227,10 @@ impl PodRules {
         chains
     }
 
-    /// Returns rules that drop packets with a pod's address, unless their `interface` is the tunnel, a local pod's veth
-    /// or `lo`. `match_address` selects the source or the destination address.
+    /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
+    ///
+    /// The rules drop a packet with a pod's address, unless its `interface` is the tunnel, a local pod's veth or `lo`.
+    /// `match_address` selects whether they test the source or the destination address.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         let mut rules = vec![unchanged(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
@@ -309,12 +311,12 @@ impl VxlanEndpoint {
         let family = Family::of(self.address);
         let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));
         let mut rules = Vec::new();
-        // Accept VXLAN packets even if this node uses only direct routes: while the cluster changes its routing mode,
-        // other nodes may still use the tunnel.
+        // In IPv4, accept other nodes' VXLAN packets even if this node sends nothing through the tunnel. Other nodes
+        // may still use the tunnel while the cluster changes its routing mode.
         //
-        // Make this exception only for IPv4. Without a tunnel in use, the nodes filter only in the input hook, so no
-        // rule stops a pod that sends VXLAN packets with its node's source address. The kernel itself refuses to
-        // forward such a packet in IPv4, but not in IPv6.
+        // In IPv6, that would be unsafe. A pod could forge its node's source address, and a node that does not use the
+        // tunnel filters VXLAN only in the input hook. The kernel refuses to forward such a forged packet in IPv4, but
+        // not in IPv6.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

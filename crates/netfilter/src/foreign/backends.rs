@@ -94,8 +94,11 @@ impl HostFirewall {
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
 
-    /// Makes all accept rules of a network follow its `acceptPublishedPorts`. This includes the rules that its driver
-    /// (such as `bridge`) has created, because a driver cannot see this key of the `firewall` plugin.
+    /// Updates a network's accept rules in other programs' firewalls to match the `firewall` plugin's key
+    /// `acceptPublishedPorts`.
+    ///
+    /// The main plugin, such as `bridge`, creates accept rules, too, but cannot see that key. So its rules are updated
+    /// as well.
     pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
@@ -103,7 +106,8 @@ impl HostFirewall {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
-            // Skip the attachments with the iptables backend: in iptables, they have rules per address, not per subnet.
+            // The next step creates iptables rules for whole subnets. Skip the containers with `backend: iptables`,
+            // because each of their addresses has its own iptables rules.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -148,8 +152,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): that release did not create the empty chain in `inet cnm` that records the accept
-                // rules. So do not require that chain, and compare only the rules in other programs' tables.
+                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. Later releases also note
+                // these rules by an empty marker chain in `inet cnm`, but 0.1.0-beta creates no such chain.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
@@ -172,7 +176,7 @@ impl HostFirewall {
             if self.has_firewalld() && firewalld::compare(&forwarding.zone, &addresses)?.is_empty() {
                 continue;
             }
-            // With `backend: iptables`, the reference plugin uses iptables even while firewalld runs.
+            // Search iptables even if firewalld runs: with `backend: iptables`, the reference plugin ignores firewalld.
             let mut nft = self.nft()?;
             let replies = match &mut nft {
                 Some(nft) => nft.ask(&iptables::REQUESTS)?.replies,
@@ -226,9 +230,10 @@ impl HostFirewall {
         self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 
-    /// Deletes the forwarding rules of the selected endpoints. `has_elements` says whether a set in `inet cnm` lists
-    /// these endpoints as users of forwarding chains, and `programs` lists the variants of iptables that may have
-    /// rules.
+    /// Deletes the forwarding rules of the endpoints that `select` matches.
+    ///
+    /// `has_elements` is true if such an endpoint uses chains in the table `inet cnm`. `programs` lists the iptables
+    /// variants (nft, legacy) to search for rules.
     fn delete_forwarding(
         &mut self,
         network: &str,

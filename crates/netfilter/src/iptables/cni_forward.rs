@@ -78,7 +78,7 @@ impl FamilyForwarding<'_> {
         addresses.filter(|address| Family::of(*address) == self.family).map(IpNet::from)
     }
 
-    /// Returns the bridge, if it has an ingress policy.
+    /// Returns the name of the container's bridge, or `None` if `ingressPolicy` is `open`.
     fn bridge(&self) -> Option<&str> {
         if self.forwarding.ingress == Ingress::Open {
             return None;
@@ -307,8 +307,10 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
     Request::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
 
-/// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete. The reference plugin's rules
-/// can be found only by address, so they count only in an address family for which `known` has an address.
+/// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
+///
+/// `known` has the container's addresses, by which alone the reference plugin's rules can be found. So these rules are
+/// ignored in an address family for which `known` has no address.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
     replies: &[Reply],

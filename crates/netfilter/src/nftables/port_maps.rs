@@ -34,10 +34,12 @@ pub(crate) struct PortMaps {
     pub(crate) ports: Set,
     /// Maps address, protocol and port of the host to address and port of the endpoint.
     pub(crate) host_ports: Set,
-    /// Like `ports`, for packets from one interface. If a container publishes a port on several networks, this map lets
-    /// the clients in a network reach the container's address in that network.
+    /// Maps input interface, protocol and host port to a container's address and port.
+    ///
+    /// A container can publish the same port in several networks. With this map, each client reaches the container's
+    /// address in the client's own network.
     pub(crate) interface_ports: Set,
-    /// Like `host_ports`, for packets from one interface.
+    /// Maps input interface, host address, protocol and host port to a container's address and port.
     pub(crate) interface_host_ports: Set,
     /// The published container ports (interface, address, protocol, port) with hairpin NAT: connections from the
     /// container's own network are masqueraded.
@@ -141,7 +143,7 @@ pub(crate) static BASE: Base = Base {
     },
 };
 
-/// Returns the selectors of a key with an interface, an address, protocol and port.
+/// Returns the packet fields for a set look-up: `interface`, destination address, protocol and destination port.
 const fn endpoint(interface: Selector, family: Family) -> [Selector; 4] {
     [interface, Selector::daddr(family), Selector::L4PROTO, Selector::DPORT]
 }
@@ -168,8 +170,10 @@ fn redirect(family: Family) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rule that exempts loopback addresses other than 127.0.0.1, so that a host service like the resolver at
-/// 127.0.0.53 stays reachable. `::1` is exempt, because the kernel cannot forward its packets.
+/// Returns the rule that skips the DNAT of published ports for all loopback addresses except 127.0.0.1.
+///
+/// A host service like the resolver at 127.0.0.53 then stays reachable. `::1` gets no DNAT either, because the kernel
+/// cannot forward its packets.
 pub(super) fn keep_loopback(family: Family) -> Rule {
     let rule = if family.is_v6() {
         Rule::default().daddr(IpAddr::from(Ipv6Addr::LOCALHOST).into())
@@ -215,11 +219,12 @@ fn masquerade() -> Vec<Rule> {
 /// The index of `lo` in every network namespace.
 const LO: u32 = 1;
 
-/// Completes a rule that matches a loopback address, so that it drops packets that did not arrive on `lo`. The kernel's
-/// own check comes only after DNAT, and `route_localnet` disables it.
+/// Makes `rule`, which matches a loopback address, drop the packets that did not arrive on `lo`.
 ///
-/// A single filter rule in the prerouting hook would be simpler, but would cost each forwarded packet 2 % more CPU
-/// time.
+/// The kernel drops such packets itself, but it checks them only after DNAT, and not at all with `route_localnet`.
+///
+/// cnm drops them in several chains. A single filter rule in the prerouting hook would be simpler, but would cost each
+/// forwarded packet 2 % more CPU time.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }

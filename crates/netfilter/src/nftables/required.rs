@@ -39,7 +39,7 @@ pub(super) static BASES: [&Base; 14] = [
     &spoof_check::BASE,
 ];
 
-/// All kinds of shared chains.
+/// All kinds of chains that cnm creates for a bridge or a subnet.
 pub(super) static KINDS: [&ChainKind; 19] = [
     &masquerade::SUBNET,
     &masquerade::TO_ADDRESS,
@@ -79,7 +79,8 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
 pub(crate) struct Required {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// The elements of `chain_users`, which record who needs each chain, and the endpoint's own set elements.
+    /// The set elements to create. Some record in the map `chain_users` which network or endpoint uses a chain. The
+    /// others serve a single endpoint, for example for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
 }
 
@@ -136,23 +137,23 @@ impl Required {
         records::accepts(&self.chains)
     }
 
-    /// Stops requiring the empty chains that record accept rules, and their elements in `chain_users`.
+    /// Removes the empty marker chains from `self`, with their elements in the map `chain_users`. The name of such a
+    /// chain says which accept rules a subnet needs in other programs' firewalls.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
             self.elements.retain(|chain_owner| chain_owner.target() != Some(&record.name()));
         }
     }
 
-    /// Removes the rule against router advertisements, which needs nftables for bridges. Returns whether it was
-    /// required.
+    /// Removes the chain that drops router advertisements from `self`, because that chain needs kernel support for the
+    /// nftables family `bridge`. Returns whether `self` had the chain.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
         self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
         self.bases.len() < count
     }
 
-    /// Returns the requirement for the given features' base chains and sets, including the features that they depend
-    /// on.
+    /// Returns the base chains and sets in `bases`, and the base chains and sets that they depend on.
     pub(super) fn of_bases(bases: &[&'static Base]) -> Self {
         let mut required = Self::default();
         bases.iter().for_each(|base| required.add_base(base));
@@ -167,7 +168,8 @@ impl Required {
         if !self.bases.iter().any(|other| ptr::eq(*other, base)) {
             self.bases.push(base);
         }
-        // Both variants of the forward filter define the chain `firewall-forward`, so keep only the complete variant.
+        // `BASE` and `MINIMAL_BASE` both define the chain `firewall-forward`. If both are listed, keep only `BASE`,
+        // which has more rules.
         if self.bases.iter().any(|other| ptr::eq(*other, &forward_filter::BASE)) {
             self.bases.retain(|other| !ptr::eq(*other, &forward_filter::MINIMAL_BASE));
         }
@@ -198,16 +200,18 @@ impl Required {
         }
     }
 
-    /// Adds the chains for a gateway mode: an empty chain that records the subnet's accept rules in other programs'
-    /// firewalls, and a chain that limits inbound connections.
+    /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
+    ///
+    /// One chain filters these connections. Another chain is empty; its name says which accept rules the subnet needs
+    /// in other programs' firewalls.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
         self.share(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
-            // The mode `routed` and `trustedInterfaces` accept direct connections to published container ports. Their
-            // rules look packets up in the sets of published ports, so these sets must exist.
+            // In the gateway mode `routed` or with `trustedInterfaces`, clients may connect directly to a container's
+            // address, but only to a published port. The rules for that need the sets of published ports.
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {

@@ -20,7 +20,8 @@ use crate::nftables::definition::set;
 use crate::wire::DataType::{self, Ipv4, Ipv6, Port};
 use crate::wire::{Element, Key, Rule, Selector, Set};
 
-/// The sets of one condition: one for each address family, or a single set of ports.
+/// The nftables sets for one test in a NetworkPolicy rule. A test of addresses has an IPv4 and an IPv6 set. A test of
+/// port numbers has a single set.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConditionSets {
     /// The number at the end of the sets' names.
@@ -36,9 +37,9 @@ impl ConditionSets {
                 (Condition::Peers(_), Family::V6) => ("peers6", &[Ipv6]),
                 (Condition::NamedPort(..), Family::V4) => ("named_port4", &[Ipv4, Port]),
                 (Condition::NamedPort(..), Family::V6) => ("named_port6", &[Ipv6, Port]),
-                // cnm's netlink code (`wire`) supports ranges only in concatenated keys, so repeat the field, as in
-                // `th dport . th dport`. The key `protocol . port` is no alternative: new kernels refuse its rule when
-                // nft 1.0.6 loads a saved ruleset.
+                // These keys repeat their field, as in `th dport . th dport`, because cnm's netlink code supports
+                // ranges only in concatenated keys. Do not use `protocol . port` instead: when nft 1.0.6 loads a saved
+                // ruleset, new kernels refuse a rule with that key.
                 (Condition::AddressRanges(_), Family::V4) => ("blocks4", &[Ipv4; 2]),
                 (Condition::AddressRanges(_), Family::V6) => ("blocks6", &[Ipv6; 2]),
                 (Condition::PortRanges(..), _) => ("ports", &[Port; 2]),
@@ -100,13 +101,13 @@ impl ConditionSets {
     }
 }
 
-/// Returns the conditions that the filters use.
+/// Returns the distinct address and port tests in all allow rules of `ruleset`.
 pub(super) fn conditions(ruleset: &Ruleset) -> BTreeSet<&Condition> {
     ruleset.filters.keys().flat_map(|filter| &filter.permits).flat_map(|permit| &permit.conditions).collect()
 }
 
-/// Returns the definition of a set as the `&'static Set` that rules and elements need. Each name is leaked once. The
-/// leak is bounded, because the numbers of deleted sets are reused.
+/// Returns a `'static` definition of the set `name`, by leaking it on the first call for that name. The leak is
+/// bounded, because a name like `peers4_7` is reused after its set is deleted.
 fn intern(name: String, define: impl FnOnce(&'static str) -> Set) -> &'static Set {
     static SETS: Mutex<BTreeMap<String, &'static Set>> = Mutex::new(BTreeMap::new());
     let mut sets = SETS.lock().unwrap_or_else(PoisonError::into_inner);

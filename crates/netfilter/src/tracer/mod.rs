@@ -76,11 +76,11 @@ impl Pattern {
 /// Where a tracer drops a packet that has passed all other chains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
-    /// The packet goes on.
+    /// The tracer does not drop the packet.
     Never,
-    /// Before a routed packet leaves the network namespace.
+    /// The tracer drops a routed packet just before it would leave the network namespace.
     BeforeLeaving,
-    /// Before the packet leaves the network namespace, or reaches a socket.
+    /// The tracer drops the packet just before it would leave the network namespace or reach a local socket.
     BeforeDelivery,
 }
 
@@ -162,11 +162,11 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Adds a chain to the egress hook of `device` that drops the packets of all patterns except those with
-    /// `Stop::Never`. Fails before Linux 5.16.
+    /// Drops the traced packets that leave by `device`, unless their pattern has `Stop::Never`. Needs the egress hook
+    /// of Linux 5.16.
     ///
-    /// The tracer's other chains can miss the TCP reset or ICMP error of a `reject` rule: with `br_netfilter` and in
-    /// the family `netdev`, the kernel sends that answer directly out of the input device.
+    /// This catches the TCP reset or ICMP error that a `reject` rule sends. With `br_netfilter` or in a `netdev` table,
+    /// the kernel sends that response directly out of the input device, past the tracer's other chains.
     pub fn stop_at_egress(&mut self, device: &str) -> Result<(), KernelError> {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());
@@ -225,8 +225,10 @@ impl Tracer {
         self.nft.commit(&steps)
     }
 
-    /// Plans a table with the chains `pass-N` and `stop-N` for each pattern. The kernel reports the target of a `goto`,
-    /// so the chain's name says which pattern has matched.
+    /// Plans the tracer's table, with the chains `pass-N` and `stop-N` for the packet pattern with the index N.
+    ///
+    /// A matching packet goes to one of these chains. The kernel's trace event names that chain, and so shows which
+    /// pattern has matched.
     fn plan_table(&self, family: TableFamily) -> (Table, Vec<Step>) {
         let table = Table::read(family, self.table_name.clone());
         let mut steps = vec![Step::AddOwnedTable(table)];

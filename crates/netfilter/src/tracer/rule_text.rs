@@ -28,7 +28,7 @@ impl MatchedRule {
         self.table.name
     }
 
-    /// Whether this is a policy, or a rule that drops, rejects or jumps without a condition.
+    /// Whether the packet has met a chain's default policy, or a rule that drops, rejects or jumps for all packets.
     pub fn is_unconditional(&self) -> Result<bool, KernelError> {
         let Some(handle) = self.handle else { return Ok(true) };
         let (mut nft, _) = Nft::open(&[])?;

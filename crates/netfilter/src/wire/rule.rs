@@ -18,7 +18,7 @@ pub(crate) struct Rule {
     expressions: Vec<Expression>,
     /// The reason for the rule, in at most 128 bytes. Empty for no comment.
     pub(crate) comment: String,
-    /// The transport protocol, for matches and targets of iptables.
+    /// The transport protocol (`-p` in iptables). The kernel needs it if the rule uses an iptables match or target.
     protocol: Option<u8>,
 }
 
@@ -257,7 +257,8 @@ impl Rule {
         self.fib(OIF, SADDR | IIF | PRESENT, Operator::Equal, route as u32)
     }
 
-    /// Looks up a route, and compares the result.
+    /// Appends a `fib` expression, which looks up a route. `result` selects the route's property that is compared with
+    /// `reply`.
     fn fib(self, result: u32, flags: u32, operator: Operator, reply: u32) -> Self {
         let bytes = reply.to_ne_bytes().to_vec();
         self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])

@@ -22,7 +22,8 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps a bridge to its chain for packets to IPv4 ingress addresses.
+/// Maps an overlay's bridge to the chain that filters packets to 240.0.0.0/4. The routing mesh uses these addresses as
+/// aliases for containers on other hosts.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static TO6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
@@ -40,7 +41,7 @@ pub(super) static BASE: Base = Base {
     },
 };
 
-/// The ingress ports that have a container on this host.
+/// The ports of the routing mesh that a container on this host serves.
 static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataType::Port]);
 
 /// Load-balances the ingress ports that also have a container on this host ([`LOCAL_PORTS`]). These chains run before
@@ -123,7 +124,8 @@ pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
     Ok(!nft.elements(&[&TO4, &TO6])?.is_empty())
 }
 
-/// Returns the chain that protects the ingress addresses on a bridge.
+/// Returns the chain that blocks direct access from outside to the ingress addresses behind the bridge `device`. These
+/// addresses are the routing mesh's aliases for containers on other hosts.
 pub(crate) fn addresses_chain(device: &str, family: Family) -> SharedChain {
     SharedChain::of_subnet(&ADDRESSES, device, ingress_addresses(family))
 }

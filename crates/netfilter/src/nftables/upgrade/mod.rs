@@ -36,12 +36,13 @@ use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set,
 /// chain.
 const VERSIONS: &str = "layout-";
 
-/// The chain against forged loopback addresses in the layouts 1 to 3. Every forwarded packet passes it.
+/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. Every
+/// forwarded packet passes this chain.
 const LOOPBACK_CHAIN: &str = "publish-loopback";
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
 
-/// The base chains that were renamed after layout 1.
+/// The base chains that had other names before cnm 0.1.0: the table, the old name, and the current definition.
 static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (INET, "postrouting", &masquerade::BASE),
     (INET, "forward", &isolation::BASE),
@@ -52,7 +53,7 @@ static LAYOUT_1_CHAINS: [(Table, &str, &Base); 7] = [
     (BRIDGE, "prerouting", &spoof_check::BASE),
 ];
 
-/// The kinds of shared chains whose name prefix was changed after layout 1.
+/// The chain name prefixes that cnm used before 0.1.0, each with the current kind of per-bridge or per-subnet chain.
 static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("outside-", &masquerade::SUBNET),
     ("internal-", &isolation::INTERNAL),
@@ -65,11 +66,13 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("inbound6-routed-", gateway_mode::KINDS[3]),
 ];
 
-/// The maps in which layout 1 records who needs each shared chain. [`CHAIN_OWNERS`] replaces them.
+/// The maps in which cnm before 0.1.0 records which networks and endpoints use each chain. [`CHAIN_OWNERS`] replaces
+/// these maps.
 const LAYOUT_1_OWNERS: [&str; 4] = ["masq_members", "guard_members", "apart_members", "firewall_members"];
 
-/// The sets that have other names in layout 1, each with the set that inherits its elements. `None` means that the
-/// elements are derived from the shared chains instead.
+/// The sets that had other names before cnm 0.1.0: the table, the old name, and the set to copy the elements to.
+///
+/// `None` means that nothing is copied, because the elements are rebuilt from the per-bridge and per-subnet chains.
 static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
     (INET, "masq4", None),
     (INET, "masq6", None),
@@ -104,7 +107,8 @@ pub(crate) fn outdated_tables(replies: &[Reply]) -> impl Iterator<Item = Table> 
     tables.filter(|(_, replies)| matches!(replies, [Reply::Table { .. }, Reply::Absent])).map(|(table, _)| table)
 }
 
-/// Whether the rules of a network are from an outdated layout, and no ADD or REPAIR has completed them since.
+/// Whether a network may lack firewall rules, because an older cnm has created its rules and no ADD or REPAIR has run
+/// for the network since.
 pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
     if outdated_tables(&nft.ask(&REQUESTS)?.replies).next().is_some() {
         return Ok(true);
@@ -116,8 +120,10 @@ pub(crate) fn has_outdated_rules(nft: &mut Nft, network: &str) -> Result<bool, K
     Ok(outdated.any(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tag.network == network)))
 }
 
-/// Whether a version before 0.4.0 has created `table inet cnm`, and `cnm upgrade` has yet to choose the host's
-/// settings. The table's comment shows its creator, because the kernel never changes that comment.
+/// Whether `cnm upgrade` still has to choose the host's firewall settings after an upgrade from a cnm before 0.4.0.
+///
+/// The comment of `table inet cnm` shows whether such a version has created the table. The kernel never changes a
+/// table's comment.
 #[must_use]
 pub fn is_settings_upgrade_pending() -> bool {
     let Ok((_, view)) = Nft::open(&[Request::Table(INET)]) else { return false };
@@ -168,24 +174,26 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 /// The plan for replacing a table's content: the old objects to delete, and the new objects to create.
 #[derive(Default)]
 struct Upgrade {
-    /// Whether the table has the current version chain.
+    /// Whether the table has the empty chain `layout-N` whose number is the current version of cnm's ruleset.
     has_version: bool,
-    /// Whether the table has the version chain of layout 2 or 3.
+    /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0).
     has_compatible_version: bool,
-    /// Whether a chain still has its name from layout 1.
+    /// Whether a chain still has a name that only cnm before 0.1.0 uses.
     has_layout_1_names: bool,
     /// The names of the chains to delete.
     old_chains: Vec<String>,
     /// The names of the sets to delete.
     old_sets: Vec<String>,
-    /// The objects to create. `new.elements` omits the elements that are derived from the shared chains.
+    /// The chains, sets and set elements to create. The verdict map elements that send packets to these chains are not
+    /// listed, because `plan` generates them.
     new: Required,
     /// The overlays whose VXLAN filter chains stay, but get new rules.
     overlays: Vec<Overlay>,
 }
 
 impl Upgrade {
-    /// Selects the chains to replace. Other programs' chains and the [`Base::open_chains`] stay.
+    /// Selects the chains to replace. Keeps other programs' chains, and the chains that cnm creates empty for the
+    /// administrator or another module to fill ([`Base::open_chains`]).
     fn replace_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
@@ -230,7 +238,8 @@ impl Upgrade {
                 if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == stored {
                     continue;
                 }
-                // Do not copy a verdict map: `plan` derives its elements from the shared chains.
+                // Do not copy a verdict map's elements. They jump to the per-bridge and per-subnet chains, and `plan`
+                // generates them again with these chains.
                 if set.value != Value::Verdict {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
@@ -251,8 +260,8 @@ impl Upgrade {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
-            // ADD trusts this record only if its key has the current handle of firewalld's table. No table has the
-            // handle 0, so the next ADD adds the address to the zone again.
+            // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if this set
+            // element contains the current handle of firewalld's nftables table. No table has the handle 0.
             self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
             self.new
@@ -277,8 +286,8 @@ impl Upgrade {
             // The first 8 bytes of the key are the hash of the network or endpoint that needs the chain.
             let hash = Key::default().bytes(&chain_owner.key[..8]);
             let new = chain.owner_element(hash, OwnerTag::outdated_comment(&chain_owner.comment));
-            // `has_writer_mark` says that cnm has written the element, and not `nft -f` from a saved ruleset. Copy the
-            // flag, so that a restored element is still recognised after the upgrade.
+            // `has_writer_mark` is false if `nft -f` has restored the set element from a saved ruleset. Copy the flag,
+            // so that cnm can still tell restored elements from the elements that it has written itself.
             self.new.elements.push(Element { has_writer_mark: chain_owner.has_writer_mark, ..new });
             self.add_chain(chain);
         }
