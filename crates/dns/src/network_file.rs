@@ -109,14 +109,16 @@ impl Container {
 /// The content of the file of one network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkFile {
-    /// The gateways: the host's addresses in the network, on which the resolver also listens.
+    /// The host's addresses in the network (the gateways). The resolver listens on them.
     pub servers: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub forward: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
-    /// COMPAT(0.1.0-beta): a copy of the lines of remote containers, because aardvark-dns does not read the per-host
-    /// files.
+    /// The lines of containers on other hosts.
+    ///
+    /// COMPAT(0.1.0-beta): cnm stores these lines in a separate file for each host. They are copied here because
+    /// 0.1.0-beta uses aardvark-dns, which reads only the network's file.
     pub(crate) remote: Vec<String>,
 }
 
@@ -172,7 +174,7 @@ impl NetworkFile {
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
         let tag = entry.owner.tag().endpoint;
-        // Compare only the prefix: the line may have more names than the entry.
+        // Compare only the start of the stored line, because further DNS names may follow the expected names.
         let start = expected.strip_suffix(&tag).unwrap_or(&expected);
         let is_same = |line: &String| line.starts_with(start) && tag_of(line) == tag;
         entry.servers.iter().all(|server| self.servers.contains(server))
@@ -186,7 +188,8 @@ impl NetworkFile {
         self.local.iter().any(|line| tag_of(line) == tag)
     }
 
-    /// Removes an attachment's entry. `addresses` identify the entry if podman's `dnsname` has connected the container.
+    /// Removes an attachment's line. A line that was imported from podman's own `dnsname` plugin names no attachment,
+    /// so it is found by the container's `addresses`.
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
         let tag = owner.tag().endpoint;
         let has_address = |line: &str| {

@@ -51,7 +51,7 @@ pub struct Attachment {
     pub container_id: String,
     /// `CNI_IFNAME`.
     pub ifname: String,
-    /// Path of the network namespace, which may be deleted. Empty if it is unknown.
+    /// The path of the container's network namespace, or empty if it is unknown. The namespace may not exist any more.
     pub netns: String,
     /// The network configuration that ADD used.
     pub config: Vec<u8>,
@@ -212,8 +212,8 @@ pub struct CacheContent {
 }
 
 impl CacheContent {
-    /// Moves the attachments that Multus has delegated to `delegated`, so that each interface is listed once. Both the
-    /// runtime and Multus save a result for a pod's first interface.
+    /// Removes duplicates from `attachments`. With Multus, both the runtime and Multus save a result for a pod's first
+    /// interface. The runtime's copy is moved to the list `delegated`.
     fn separate_delegated(mut self) -> Self {
         let interface = |attachment: &Attachment| format!("{}:{}", attachment.container_id, attachment.ifname);
         let mut seen = BTreeSet::new();
@@ -245,10 +245,11 @@ impl Cache {
         self.directory.join("results")
     }
 
-    /// Returns the directories in which libcni saves results: Multus's, the default and cri-dockerd's.
+    /// Returns the directories with saved results: Multus's directory, libcni's default directory, and cri-dockerd's
+    /// directory.
     ///
-    /// Multus's directory is first: if the runtime has a file of the same name, only Multus's file lists the network's
-    /// plugins.
+    /// Multus and the runtime may each save a file under the same name. Multus's directory comes first, because only
+    /// its file lists the network's real plugins.
     fn all_results(&self) -> [PathBuf; 3] {
         [self.directory.join("multus/results"), self.results(), self.directory.join("cache/results")]
     }

@@ -44,8 +44,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // A network whose endpoints have no links has no shared objects either. Report it as in use, so that the caller
-        // skips the clean-up.
+        // This network creates no container interfaces, so it has no bridge or rules to delete either. Return true, so
+        // that the caller skips the clean-up.
         EndpointLinks::None => true,
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
@@ -60,7 +60,8 @@ fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLi
     })
 }
 
-/// Deletes what the endpoints shared. The caller holds the host lock exclusively and has seen no endpoint.
+/// Deletes the objects that a network's containers shared, such as its firewall rules. The caller must hold the host
+/// lock exclusively, and must have found no container in the network.
 fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Result<(), Error> {
     let mut failures = Failures::default();
     match (&network.endpoint_links, network.lifetime) {
@@ -82,8 +83,8 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
     failures.into_result()
 }
 
-/// Deletes everything that cnm has created for the network, also links that its configuration no longer names. If an
-/// endpoint is left on a bridge that the configuration named before, nothing is deleted.
+/// Deletes all links, routes and rules that cnm has created for the network, even under an earlier configuration. Does
+/// nothing if a container is still connected, for example to the former bridge.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     let group = network_group(name);
     let is_created = created_for(name);
@@ -133,8 +134,8 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     let (vlans, non_vlans): (Vec<&Link>, Vec<&Link>) =
         links.iter().partition(|link| matches!(link.kind, LinkKind::Vlan { .. }));
     let mut failures = Failures::default();
-    // Deleting a dummy parent also deletes the host's macvlan on it. That is harmless: `delete_links` ignores links
-    // that are already gone.
+    // `created` may contain both a dummy link and a macvlan on top of it. The kernel deletes the macvlan together with
+    // the dummy. That is harmless, because `delete_links` ignores missing links.
     let created: Vec<&Link> = non_vlans.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
     for vlan in vlans.into_iter().filter(|link| is_created(link) || is_named(link)) {
@@ -143,8 +144,8 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     failures.into_result()
 }
 
-/// Deletes the network's shared ports of `link`, such as a bridge's VXLAN device. Then deletes `link` itself, if cnm
-/// has created it for the network and it has no other ports.
+/// Deletes the ports of the bridge `link` that serve the whole network, such as a VXLAN device. Then deletes `link`
+/// itself, if cnm has created it for the network and it has no other ports.
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
     // Ignore the veths that a DEL is already removing: they must not keep the bridge alive.

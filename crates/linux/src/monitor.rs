@@ -39,7 +39,8 @@ const NETCONFA_IFINDEX_ALL: u32 = u32::MAX;
 pub enum HostChange {
     /// A link was deleted.
     LinkDeleted(Box<Link>),
-    /// The link with this index went down, left its bridge, or lost an address or its route. It may be deleted, too.
+    /// The link with this index went down, left its bridge, or lost an address or the route to its subnet. The link may
+    /// not exist any more.
     LinkDegraded(u32),
     /// A link came up, or got an address or a default route.
     LinkImproved,

@@ -21,8 +21,8 @@ pub struct DnsEntry {
     pub domain: Option<String>,
     /// The container's addresses, to which the names are resolved.
     pub addresses: Vec<IpAddr>,
-    /// The host's addresses in the network, at which the DNS server also listens. Empty if the host has no address in
-    /// the network.
+    /// The host's addresses in the network (the gateways). The DNS server listens on them. Empty if the host has no
+    /// address in the network.
     pub servers: Vec<IpAddr>,
     /// The upstream servers of the network; an empty list selects the host's servers. `None` if the caller does not
     /// know them: then the servers that ADD has saved stay valid.
@@ -30,9 +30,10 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does. That server forwards queries
-    /// to cnm's DNS server: either to the gateway addresses in `servers`, or to 169.254.53.53, which cnm redirects to
-    /// its server inside the container.
+    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does.
+    ///
+    /// The runtime's server forwards queries to a gateway address in `servers`, or to 169.254.53.53. Both lead to cnm's
+    /// DNS server; 169.254.53.53 is redirected to it inside the container.
     pub gateway_only: bool,
 }
 

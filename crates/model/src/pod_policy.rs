@@ -87,8 +87,10 @@ pub struct Ruleset {
     pub members: BTreeMap<Condition, BTreeSet<Member>>,
 }
 
-/// How a [`Ruleset`] differs from its previous version. `added` omits the addresses of conditions that the previous
-/// version did not have.
+/// How a [`Ruleset`] differs from its previous version.
+///
+/// `added` covers only the conditions that the previous version already had. A new condition's addresses are in
+/// `Ruleset::members`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Whether [`Ruleset::filters`] has changed.

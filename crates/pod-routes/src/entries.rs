@@ -95,11 +95,11 @@ struct WireguardPeer {
     allowed_ips: BTreeSet<IpNet>,
 }
 
-/// The kernel's entries that lead to a set of nodes.
+/// The routes, neighbours, FDB entries, WireGuard peers and nftables set elements for reaching other nodes' pods.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     routes: BTreeSet<PodRoute>,
-    /// The MAC address for each node's gateway address.
+    /// The neighbour entries of the VXLAN device: the MAC address for the first IP address of each node's `podCIDR`.
     neighbours: BTreeMap<IpAddr, Mac>,
     /// The FDB: maps the MAC address of each node's VXLAN device to that node's underlay address.
     fdb: BTreeMap<[u8; 6], IpAddr>,
@@ -163,7 +163,8 @@ impl Entries {
         Self { routes: routes.collect(), ..Self::default() }
     }
 
-    /// Reads the entries that the kernel has, except the elements of nftables sets.
+    /// Reads the tunnel's WireGuard peers, or its neighbours and FDB entries, and picks cnm's routes from
+    /// `main_routes`. Does not read the nftables sets.
     pub(crate) fn read(kernel: &mut Linux, links: Links, main_routes: &[Route]) -> anyhow::Result<Self> {
         let mut entries = Self::from_routes(main_routes);
         if links.mode == Mode::Wireguard {

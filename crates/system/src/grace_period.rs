@@ -88,8 +88,9 @@ pub struct ParkedSocket {
 }
 
 impl ParkedSocket {
-    /// Creates the extra reference to `socket`. Close `socket` before dropping the result: whoever closes the last
-    /// reference waits for the grace period.
+    /// Keeps a second reference to `socket`, which a kernel thread closes after the result is dropped.
+    ///
+    /// Close `socket` before dropping the result. Closing the last reference blocks for an RCU grace period.
     #[must_use]
     pub fn new(socket: BorrowedFd<'_>) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {
@@ -99,7 +100,8 @@ impl ParkedSocket {
         let (receiver, sender) = UnixDatagram::pair().ok()?;
         let rights = ControlMessage::ScmRights(&[socket.as_raw_fd(), receiver.as_raw_fd()]);
         sendmsg::<()>(sender.as_raw_fd(), &[], &[rights], MsgFlags::MSG_DONTWAIT, None).ok()?;
-        // Drop the receiver first, because closing the sender triggers the kernel's garbage collector.
+        // The tuple's order closes `receiver` first. Closing `sender` then starts the kernel's garbage collector for
+        // Unix sockets, which can free `receiver` and its queued descriptors only if `receiver` is already closed.
         Some(Self { _pair: (receiver, sender) })
     }
 }

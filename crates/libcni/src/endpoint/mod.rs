@@ -66,8 +66,8 @@ pub struct Endpoint {
     pub netns_id: Option<i32>,
     /// Whether the endpoint's link exists, and who has created it.
     pub link_state: LinkState,
-    /// The host's end of the veth pair, or else the link in the sandbox, with its location. `None` unless the link was
-    /// identified with certainty.
+    /// The attachment's link, and the namespace that contains it. For a veth pair, this is the host's end. `None`
+    /// unless the link was identified with certainty.
     pub link: Option<(Netns, Link)>,
     /// Whether a container may still use the endpoint's addresses. True in case of doubt, because `cnm prune` releases
     /// the addresses if this is false.
@@ -106,7 +106,7 @@ impl Locator {
         if path.is_empty() { attachment.netns.clone() } else { path }
     }
 
-    /// Finds the endpoint of an attachment.
+    /// Finds the network namespace and the link of a saved attachment.
     pub fn locate(&self, attachment: &Attachment) -> Endpoint {
         let saved = Sandbox::open(&attachment.netns);
         let netns_state = match &saved {

@@ -72,8 +72,9 @@ pub(crate) fn find(
     }
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
-        // `cnm upgrade` sets cnm's alias on veths that the reference plugins created, but keeps their names. Such a
-        // veth counts as an endpoint, so DEL must find it even if the sandbox is gone: use the name in prevResult.
+        // A veth that `cnm upgrade` has taken over from the reference plugins has cnm's alias, but keeps its random
+        // name. Look it up by the name in prevResult, which works even if the container's namespace is deleted. A
+        // leftover veth would make the network look in use.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));
@@ -181,8 +182,8 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
     let is_port = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(is_port)) {
-        // Accept only a veth. If the configuration names another bridge than at ADD, the search above has mistaken the
-        // old bridge in prevResult for the veth.
+        // Check that `recorded` is a veth. It is prevResult's first host interface other than the configured bridge. If
+        // the configuration has switched to another bridge since ADD, that interface is the old bridge.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
@@ -206,11 +207,11 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // An endpoint's alias also lists the network's links that cnm has not created, such as an administrator's bridge.
-    // Rewrite this attachment's alias only if that list has changed.
-    //
-    // Set a missing alias only on a link with cnm's name. A link with another name comes from the reference plugins,
-    // and gets its alias from `cnm upgrade`.
+    // Decide whether to write the veth's alias:
+    // - If the alias already identifies this attachment, compare only its list of links that the network uses but cnm
+    //   has not created, such as an administrator's bridge.
+    // - Otherwise write the alias only if cnm has named the veth. A veth with another name comes from the reference
+    //   plugins, and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {

@@ -64,10 +64,11 @@ impl<D: Driver> PendingAdd<'_, D> {
             None => AddResult::default(),
         };
         let dhcp_dns = ipam.is_some_and(Ipam::is_dhcp).then(|| lease.dns.clone());
-        // `join` describes what the addresses add: the gateway, routes, firewall rules, and the result to print.
+        // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
+        // and the result of ADD.
         let mut join = driver.join(owner, sandbox, lease)?;
-        // Most drivers ignore the DNS settings of IPAM plugins, like the reference plugins. A DHCP server's DNS
-        // settings are used, unless the request overrides them.
+        // Put the DHCP server's DNS settings into the result, unless the CNI request overrides them. Most drivers would
+        // discard an IPAM plugin's DNS settings, as the reference plugins do.
         if let Some(dns) = dhcp_dns
             && self.request.map(Request::dns_override).transpose()?.flatten().is_none()
         {

@@ -58,8 +58,10 @@ fn apply(
     Ok(result)
 }
 
-/// DEL: removes what the plugin has added to the attachment `owner`. `previous` is the result of the chain, if the
-/// runtime has kept it; rules of the reference plugins can only be found by its addresses.
+/// DEL: removes what the plugin has added to the attachment `owner`.
+///
+/// `previous` is prevResult, if the runtime has passed it. Rules that the reference plugins have created can be found
+/// only by the addresses in prevResult.
 ///
 /// # Errors
 /// Tries every step, and reports all failures in one error.
@@ -101,7 +103,7 @@ fn delete(
             Cleanup::Firewall(plugin) => failures.add(kernel.firewall().remove(*plugin, owner, Some(intents))),
             Cleanup::Tuning(directory) => {
                 tuning::restore(kernel, owner, directory);
-                // Ignore errors, like `restore`: after an error, the runtime would skip the remaining plugins' DEL.
+                // Ignore errors: if this DEL failed, the runtime would skip the DEL of the remaining plugins.
                 let _ = unreachable::delete_in_sandbox(kernel, owner);
             }
             Cleanup::Shaping => failures.add(shaping::delete(kernel, owner)),

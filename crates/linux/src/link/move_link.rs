@@ -25,7 +25,8 @@ pub(crate) fn move_link(sockets: &mut Sockets, from: Netns, index: u32, name: &s
     let host = sockets.open_host_netns()?;
     let target = if to == Netns::Host { host.as_raw_fd() } else { sandbox };
     if to == Netns::Sandbox {
-        // `cnm prune` finds the sandbox's links by its netns ID. Ignore a refusal: the sandbox then already has an ID.
+        // Assign an nsid to the container's namespace, because `cnm prune` needs the nsid to list the links there.
+        // Ignore the kernel's error, which means that the namespace already has an nsid.
         let _ = sockets.send(Netns::Host, &what, |batch| netns_id::assign(batch, sandbox))?;
     }
     let moved = sockets.send(from, &what, |batch: &mut Batch| message::move_to(batch, index, target, name))?;

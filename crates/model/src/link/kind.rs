@@ -52,7 +52,8 @@ pub enum LinkKind {
         /// The link's name on the host. Empty for commands other than ADD, which do not need the name.
         from: String,
     },
-    /// A kind that no driver creates, by its `IFLA_INFO_KIND`. It is empty for hardware and the loopback device.
+    /// A kind of link that cnm's drivers never create. The string is its `IFLA_INFO_KIND`, which is empty for hardware
+    /// and the loopback device.
     Other(String),
 }
 

@@ -75,7 +75,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// Returns a route with the kernel's defaults for everything else.
+    /// Returns a route to `dst` via `gateway`. All other fields are unset.
     #[must_use]
     pub const fn new(dst: IpNet, gateway: Option<IpAddr>) -> Self {
         Self {

@@ -15,10 +15,11 @@ pub struct SourceRouting {
     pub link: String,
     /// The link's addresses, with their gateways.
     pub sources: Vec<Source>,
-    /// The routing table to use for all of the link's addresses; its routes are not changed. With `None`, each address
-    /// gets an unused table, and the link's routes are moved into it.
+    /// The routing table for packets from the link's addresses. cnm does not change the routes in this table.
+    ///
+    /// With `None`, cnm picks an unused table for each address, and moves the link's routes there.
     pub table: Option<u32>,
-    /// The routes that stay in the table `main`, too.
+    /// Which of the link's routes stay in the table `main` after they are copied to the link's own table.
     pub kept: KeptRoutes,
 }
 
@@ -33,7 +34,7 @@ pub enum KeptRoutes {
     All,
 }
 
-/// An address whose packets leave by the link that has it.
+/// A container address with source-based routing: packets from this address leave by the interface that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     /// The address, with the prefix length of its subnet.

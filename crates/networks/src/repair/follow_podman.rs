@@ -19,7 +19,8 @@ pub(crate) struct Followed {
     pub(crate) removal_errors: Vec<Error>,
 }
 
-/// Removes the stale state of the overlays that podman has removed, and saves copies of its current overlays.
+/// Cleans up after the overlay networks that podman has removed. Also saves a copy of each remaining overlay's
+/// configuration, which is needed for such a clean-up later.
 ///
 /// # Errors
 /// If the networks cannot be read, or a copy cannot be saved.

@@ -101,8 +101,8 @@ impl DockerNetwork {
         let mut new = self.to_new_network();
         new.options.entry("metric".into()).or_insert_with(|| METRIC.into());
         let mut conflist = new.conflist()?;
-        // Docker itself publishes ports on this host, through the interface that it adds to the container. So `portmap`
-        // is needed only for ingress ports.
+        // Use `portmap` only for ports that all hosts of the overlay publish (`ingress`). Docker publishes ordinary
+        // ports itself, through a second interface that it adds to the container.
         conflist.publish_only_ingress_ports();
         conflist.add_capability(PluginKind::Overlay, IPV4_ONLY);
         conflist.add_capability(PluginKind::Dnsname, GATEWAY_ONLY);
@@ -183,7 +183,8 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     files.into_iter().filter_map(read).collect()
 }
 
-/// Adds the saved Docker networks to `directory`. Skips the networks whose names are not known yet.
+/// Appends the saved Docker networks to `directory.networks`. Skips a network until cnm has fetched its name from
+/// Docker's API.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
         match saved.and_then(|saved| Ok((saved.name.is_some(), saved.to_cni(config_dir)?))) {

@@ -20,7 +20,7 @@ pub(super) enum Subject {
     Endpoint(Owner),
     /// An overlay whose links and rules this host needs even without a local container, as with `ingress`.
     Ingress { network: String },
-    /// The overlays that podman has created or removed.
+    /// The task of updating this host after podman has created or removed overlay networks.
     PodmanNetworks,
 }
 
