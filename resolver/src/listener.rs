@@ -16,8 +16,9 @@ use crate::handler::{Handler, Reply};
 use crate::inherited_sockets::InheritedSockets;
 use crate::message::Transport;
 
-/// The port to which queries are redirected, so that another DNS server can still bind `0.0.0.0:53`. IANA has reserved
-/// port 253, so no other program uses it.
+/// The port on which the resolver listens instead of 53, so that another DNS server can still bind `0.0.0.0:53`.
+///
+/// Firewall rules redirect the queries to this port. IANA has reserved port 253, so no other program uses it.
 pub(crate) const REDIRECTED_PORT: u16 = 253;
 /// The longest query that is received by UDP, in bytes.
 const MAX_UDP_QUERY: usize = 4096;
@@ -62,8 +63,8 @@ impl Listener {
 impl Sockets {
     /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
-        // For a redirected IPv4 loopback address, TCP binds 127.0.0.1 instead. A transparent proxy in the sandbox would
-        // intercept connections to any other IPv4 address.
+        // If `address` is an IPv4 loopback address with a port other than 53, the TCP socket binds 127.0.0.1 instead. A
+        // transparent proxy in the container would intercept TCP connections to every other IPv4 address.
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,

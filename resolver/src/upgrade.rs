@@ -67,10 +67,12 @@ pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, h
 }
 
 /// Replaces this process with `binary` if that is the resolver of 0.1.0. Does nothing for other versions. `sandboxes`
-/// has the paths of the network namespaces.
+/// has the paths of the containers' network namespaces.
 ///
-/// 0.1.0 knows neither the redirection rules for the gateways nor the stateless rules in sandboxes, so both are deleted
-/// first. No sockets are passed on: 0.1.0 cannot reuse them, and they would occupy the ports that it binds.
+/// First deletes the DNS redirection rules that 0.1.0 does not know: the host's rules for port 53 of the gateway
+/// addresses, and the containers' rules that rewrite packets without conntrack.
+///
+/// No sockets are passed on: 0.1.0 cannot reuse them, and they would occupy the ports that it binds.
 pub(crate) fn downgrade_if_0_1_0(binary: &NewBinary, sandboxes: impl Iterator<Item = String>) -> io::Result<()> {
     if !binary.version.starts_with("cnm-resolver 0.1.0:") {
         return Ok(());

@@ -79,7 +79,7 @@ pub(crate) fn install(
     }
 }
 
-/// What is installed, and into which directories. The directories include `--root`.
+/// What is installed, and into which directories. With `--root DIR`, the directories' paths already begin with `DIR`.
 struct Layout<'a> {
     /// The binary with all plugins. The other binaries to install are in the same directory.
     plugin_binary: PathBuf,
@@ -125,7 +125,7 @@ fn list_files<'a>(installation: &Installation, layout: &'a Layout<'_>) -> Result
     Ok(files)
 }
 
-/// Installs the files, and switches the daemons, the systemd units and the running containers to them.
+/// Installs the files. Then restarts the daemons and systemd units, and updates the running containers' networking.
 fn install_and_activate(
     runtime: &Runtime,
     installation: &mut Installation,

@@ -13,14 +13,14 @@ use crate::hosts::{agent_state, last_contact, round_trip};
 use crate::ingress_ports::port_rows;
 use crate::output::{Output, Style, cell, fit};
 
-/// An overlay of the cluster in which this host has no container. The agent receives containers only for its own host's
-/// overlays, so just the hosts are known.
+/// An overlay network that has no container on this host. Its containers cannot be listed, because `overlay-agent`
+/// learns only about the containers in the overlays that its own host uses.
 #[derive(Serialize)]
 struct OtherNetwork {
     name: String,
     vni: Vni,
     subnets: Vec<String>,
-    /// The hosts that have the overlay's links.
+    /// The hosts on which the overlay's bridge and VXLAN device exist.
     hosts: Vec<String>,
 }
 

@@ -60,8 +60,8 @@ pub(super) fn repair_containers(
     style: Style,
 ) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
-    // Fetch the names and ports of Docker's containers. A real repair fetches them for all containers, because Docker
-    // does not notify its driver of a rename.
+    // Fetch the containers' names and ports from Docker. A dry run does that only for new containers. Otherwise include
+    // the known containers, because Docker does not notify its network driver when it renames one.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
         docker_driver::learn_names(runtime, |_| true);

@@ -159,8 +159,8 @@ struct OldDaemon {
 }
 
 impl OldDaemon {
-    /// Recognises a cnm daemon whose binary was replaced. Accepts only root's daemons on this host, and the resolvers
-    /// of rootless users.
+    /// Returns `Some` if `process` is a cnm daemon whose binary was replaced. The daemon must either run as root
+    /// outside of containers, or be a rootless user's `cnm-resolver`.
     fn of(process: RunningProcess) -> Option<Self> {
         let mut program = deleted_binary(&process)?;
         let kind = match program.file_name()?.to_str()? {
@@ -201,7 +201,7 @@ impl OldDaemon {
 
     /// Restarts the daemon with its new binary.
     ///
-    /// COMPAT(0.1.0): daemons up to this release do not execute a replaced binary by themselves.
+    /// COMPAT(0.1.0): daemons of 0.1.0 and older keep running their old binary. Newer daemons restart by themselves.
     fn replace(&self) -> io::Result<()> {
         let Self { kind, process, program } = self;
         // A new resolver takes over the sockets of the old one, and ends it.

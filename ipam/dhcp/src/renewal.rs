@@ -158,7 +158,8 @@ impl Renewal {
             Reply::Refused => self.end("was refused by the server"),
             Reply::None => {
                 let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
-                // Only record and log the failure. Instead of a back-off, RFC 2131 waits half of the remaining time.
+                // Record and log the failure, but ignore the back-off's pause. RFC 2131 sets the pause before the next
+                // attempt: half of the time until `deadline`.
                 self.asking.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
                 self.ask_at = (now() + pause).min(deadline);
@@ -234,7 +235,8 @@ impl Renewal {
         if is_ended && lease.former.is_none() {
             lease.former = Some(interface.read(&lease.binding)?);
         }
-        // Save the routes before the kernel deletes them with the address, so that a restarted daemon can restore them.
+        // Save the lease file first, because it lists the interface's routes. The kernel deletes these routes together
+        // with the old address, and a restarted daemon needs the list to restore them.
         let saved = store::save(&settings.socket, lease);
         let Some(former) = &lease.former else { return saved };
         if is_ended {

@@ -154,9 +154,9 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             join.endpoint = self.endpoint_resources(owner, &result);
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
-                // The MAC address is derived from the IP address, so the neighbours' ARP entries are still valid. Set
-                // `arp_notify` only after the link is up: the kernel then sends gratuitous ARP only if the MAC address
-                // changes later.
+                // Send no gratuitous ARP: this IP address always gets the same MAC address, so the neighbours' ARP
+                // entries are still valid. Enable `arp_notify` only for later changes of the MAC address. It comes
+                // last, because otherwise setting the link up would send gratuitous ARP.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 join.announce = Some(owner.ifname.clone());
@@ -166,8 +166,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
         }
 
         if self.internal {
-            // Policy routing rules keep the network isolated even if its firewall rules are deleted. The host may route
-            // packets back into the network only if it is the gateway and containers may reach each other (`icc`).
+            // Policy routing rules keep an internal network isolated even if its firewall rules are deleted. They let
+            // the host route between the network's own containers only if the host is the gateway and `icc` is on.
             let routed = self.is_gateway && self.icc;
             let subnets: Vec<IpNet> =
                 if routed { result.ips.iter().map(|ip| ip.address).collect() } else { Vec::new() };
@@ -267,8 +267,8 @@ impl Bridge {
             {
                 Some(Mac::of_ip(address.addr().into()))
             }
-            // An overlay with a control plane does not forward gratuitous ARP, so an IP address must keep its MAC
-            // address.
+            // If a daemon like `overlay-agent` distributes the MAC addresses, gratuitous ARP does not reach other
+            // hosts. Their ARP caches stay valid only if an IP address always has the same MAC address.
             (OtherHosts::ControlPlane, ips) if ipam != Some("dhcp") => main_address(ips).map(Mac::of_ip),
             _ => None,
         }

@@ -40,7 +40,8 @@ impl AttachedContainer {
             None => None,
         };
         if ingress != Ingress::Open {
-            // The host has no route through a bridge without an address, so fall back to the interface in prevResult.
+            // An `ingressPolicy` needs an interface name. If no link to the container was found, use the name of the
+            // host interface in prevResult, even if that interface does not exist.
             device = device.or_else(|| on_host.map(|bridge| bridge.name.clone()));
             device = device.filter(|name| cni::validate_ifname(name).is_ok());
         }

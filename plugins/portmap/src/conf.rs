@@ -109,8 +109,10 @@ impl Portmap {
         }
     }
 
-    /// Returns the value of `backend`, or the only backend that supports the other keys. `None` if both backends are
-    /// possible.
+    /// Returns the firewall backend that the configuration selects, or `None` if it selects none.
+    ///
+    /// The key `backend` selects it directly. Some other keys imply it: `externalSetMarkChain`, for example, needs
+    /// iptables.
     fn requested_backend(&self, conf: &Node<'_>) -> Result<Option<Backend>, Error> {
         let mut requested = None;
         if let Some(name) = conf.text("backend")? {

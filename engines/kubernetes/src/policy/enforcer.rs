@@ -34,8 +34,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Whether this node enforces policies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Enforcement {
-    /// Not known yet: the decision depends on the nodes' annotations, and the API has not listed the nodes. Existing
-    /// firewall rules stay.
+    /// It is not known yet whether to enforce policies. That depends on the nodes' annotations, which the Kubernetes
+    /// API has not delivered yet. Existing firewall rules stay.
     #[default]
     Undecided,
     /// Policies are enforced.
@@ -168,7 +168,8 @@ impl Enforcer {
             _ => return Ok(()),
         }
 
-        // A full disk must not keep the rules of running pods from being updated, so return that error last.
+        // Writing the namespaces' marker files can fail on a full disk. Update the pods' firewall rules anyway, and
+        // return the write error afterwards.
         let mut written = Ok(());
         if self.needs_scan {
             let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
