@@ -52,7 +52,7 @@ fn rules(target: &IngressTarget) -> impl Iterator<Item = Rule> {
     })
 }
 
-/// Whether all rules exist in the network namespace of the calling thread.
+/// Whether the calling thread's network namespace has a DNAT rule for each address of `target`.
 pub fn exists(target: &IngressTarget) -> Result<bool, KernelError> {
     let table = table(&target.link);
     let (mut nft, view) = Nft::open(&[Request::Table(table)])?;

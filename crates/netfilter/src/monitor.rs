@@ -34,7 +34,7 @@ pub enum FirewallDamage {
     TableDeleted,
 }
 
-/// A transaction that may cut off containers.
+/// An nftables transaction that may have broken the containers' connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirewallChange {
     /// The worst effect that the transaction may have had.
@@ -137,17 +137,18 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         Event::RuleDeleted(_) if table == FIREWALLD.name => Some(FirewallDamage::Possible),
         // ufw has become active: `UFW_CHAIN` exists only while ufw is enabled.
         Event::RuleAdded(rule) if rule.target() == Some(UFW_CHAIN) => Some(FirewallDamage::Possible),
-        // In another program's forward chain, cnm's accept rules must stay right before the final drop rule or the
-        // policy, so they may have to move. In cnm's own forward chain, a new rule may mean that a saved ruleset with
-        // stale rules was restored.
+        // A changed forward chain needs a check:
+        // - In another program's chain, cnm may have to move its accept rules. They must stay right before the final
+        //   drop rule or the policy.
+        // - In cnm's own chain, a new rule may mean that a saved ruleset with stale rules was restored.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
             Some(FirewallDamage::Possible)
         }
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_own || table == "nat" => None,
-        // A rule that drops every packet was added or deleted. That can change whether the table counts as a VPN's kill
-        // switch, to which cnm adds no accept rules.
+        // A rule that drops every packet was added or deleted. cnm uses such rules to recognise a VPN's kill switch, a
+        // table to which it must not add accept rules. So the table must be examined again.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,

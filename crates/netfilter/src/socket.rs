@@ -7,13 +7,14 @@ use std::os::fd::AsFd;
 use netlink::Netlink;
 use system::grace_period::ParkedSocket;
 
-/// A netfilter socket whose drop leaves the final close to the kernel's garbage collector ([`ParkedSocket`]). A plain
-/// close would wait for an RCU grace period if any process has just deleted something in nf_tables.
+/// A netfilter socket that a kernel thread closes in the background after it is dropped ([`ParkedSocket`]).
+///
+/// A plain close(2) would block for an RCU grace period if any process has just deleted something in nf_tables.
 #[derive(Debug)]
 pub(crate) struct NetfilterSocket {
     socket: Netlink,
-    /// A second reference to the socket, which `drop` creates. Releasing the last reference is the slow step. Fields
-    /// are dropped in order, so this field must come after `socket`.
+    /// Set by `drop`. Keeps the socket alive while `socket` is closed, so that a kernel thread does the slow final
+    /// close. Fields are dropped in order, so this field must come after `socket`.
     parked: Option<ParkedSocket>,
 }
 

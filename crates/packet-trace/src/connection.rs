@@ -38,7 +38,7 @@ pub struct Request<'a> {
     pub destination: SocketAddr,
     /// The protocol of the probe.
     pub protocol: Protocol,
-    /// The length of a UDP or ICMP probe, including the IP header. 0 is the shortest length.
+    /// The length of a UDP or ICMP test packet, including the IP header. 0 selects the shortest possible packet.
     pub size: u16,
     /// Whether the report has a step for each firewall rule that matches.
     pub lists_rules: bool,
@@ -97,7 +97,8 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace that sends the probe. A probe from another machine is injected at `arrival` instead.
+    /// The namespace that sends the test packet. If the packet imitates another machine, it is instead injected at the
+    /// interface in `arrival`.
     origin: &'a Namespace,
     arrival: Option<Arrival<'a>>,
     probe: Probe,
@@ -125,14 +126,14 @@ impl Client<'_> {
             session.stop_answers_at(arrival.namespace, arrival.entrance.link());
         }
 
-        // Do not wait if the send fails. It fails when the tracer drops the packet during the system call, and then the
-        // packet's events are already queued.
+        // Sending fails if the tracer's rule drops the packet during the system call. The packet's trace events are
+        // then already queued, so there is no need to wait.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
 
         let path = session.path(Role::Request);
-        // If the extra probe was not dropped, it may have opened a connection. Give the real probe another source port,
-        // so that it is not taken for a part of that connection.
+        // If the preliminary packet `scout` was not dropped, it may have opened a connection. Give the real test packet
+        // another source port, so that it starts a new connection.
         if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -159,7 +160,8 @@ impl Client<'_> {
         };
         if let Some(hop) = diagnosis.silent_udp_server() {
             let headers = hop.checkpoint.headers;
-            // Reply in the server's place. Ignore a failed send: the diagnosis explains why the reply is missing.
+            // The UDP server ignores the test packet, so reply in its place to test the return path. Ignore a failed
+            // send: the diagnosis explains why the reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
             session
@@ -168,8 +170,8 @@ impl Client<'_> {
             diagnosis.reply = session.path(Role::Reply);
         }
 
-        // Close the connection before the trace ends, or the server would repeat its SYN-ACK. If the probe imitates
-        // another machine, only the trace's rules keep that SYN-ACK from reaching the real machine.
+        // Close the connection while the tracer's nftables rules still exist. Otherwise the server would retransmit its
+        // SYN-ACK, and nothing would keep it from reaching a machine whose address the test packet has borrowed.
         self.close(namespaces, &diagnosis.request);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
@@ -233,7 +235,7 @@ impl Client<'_> {
     }
 }
 
-/// Waits until the probe's fate is known, or no more events can be expected.
+/// Waits until the test packet or its reply has reached the end of its path, or until a timeout.
 fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     let has_ended = |session: &Session<'_>| {
         let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_final() || hop.is_delivered());

@@ -26,8 +26,8 @@ const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
 const LO: u32 = 1;
 
-/// Returns all chains in creation order: the target of a jump comes first. Unrelated packets cost only one comparison
-/// in each base chain.
+/// Returns the chains that redirect DNS queries, in creation order: a chain comes before the chains that jump to it.
+/// Other packets cost only one comparison in each base chain.
 pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     let mut queries = Vec::new();
     let mut responses = Vec::new();
@@ -73,7 +73,8 @@ fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
     let icmp = if address.is_ipv6() { IPPROTO_ICMPV6 } else { IPPROTO_ICMP };
     let unreachable = if address.is_ipv6() { ICMPV6_DEST_UNREACH } else { ICMP_DEST_UNREACH };
 
-    // The lengths of the quoted IP header and of its last field, the destination address.
+    // An ICMP error quotes the query's IP header. These are the lengths of that header and of its last field, the
+    // destination address.
     let ip_header = if address.is_ipv6() { 40 } else { 20 };
     let length = if address.is_ipv6() { 16 } else { 4 };
     let daddr = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header - length, length };

@@ -21,13 +21,14 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// Returns the ports that this host publishes for the containers of all hosts.
+    /// Returns the routing mesh's ports on this host: published ports whose containers may run on any host of an
+    /// overlay.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the `wanted` ingress ports. `earlier` is the previous call's `wanted`. If a container has been removed
-    /// from a port since that call, its conntrack entries are deleted.
+    /// Publishes the routing mesh's ports `wanted` on this host. `earlier` holds the ports from the previous call. If a
+    /// container has stopped serving a port since then, its conntrack entries are deleted.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
         let mut changed = ports::set(self.required_nft()?, earlier, wanted)?;
@@ -43,8 +44,8 @@ impl HostFirewall {
     }
 }
 
-/// Checks that the container's network has ingress enabled. Only such a network has an `ingress-addresses-…` chain for
-/// its bridge.
+/// Checks that the container's network has the routing mesh enabled (`"ingress": true`). Only such a network has an
+/// `ingress-addresses-…` chain for its bridge.
 pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();

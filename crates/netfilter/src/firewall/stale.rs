@@ -111,16 +111,17 @@ impl HostFirewall {
             )?;
         }
 
-        // Apply the network's current `acceptPublishedPorts` to its remaining accept rules.
+        // Update cnm's accept rules in other programs' firewalls to match the network's current `acceptPublishedPorts`.
         for forwarding in forwardings(intents) {
             if !stale.is_empty() || forwarding.accepts_published.is_some() {
                 self.correct_accepts_of_network(forwarding)?;
             }
         }
 
-        // `has_met_loaded_rules` makes ADD search for stale rules that were restored from a saved ruleset. `is_loaded`
-        // recognises what `nft -f` has restored. But rules from `iptables-restore` look like current rules, and may
-        // open ports that must stay closed. So always search if `acceptPublishedPorts` is false.
+        // Make ADD search for stale rules from a restored ruleset, in two cases:
+        // - `is_loaded` has found a set element that `nft -f` has restored.
+        // - `acceptPublishedPorts` is false. Old rules from `iptables-restore` could reopen the ports, and `is_loaded`
+        //   cannot detect such rules.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
         self.has_met_loaded_rules |= all.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
@@ -139,8 +140,10 @@ impl HostFirewall {
     }
 }
 
-/// Returns the subnets whose accept rules are orphaned: the rules exist in other programs' chains, but the empty chain
-/// in `inet cnm` that records them is gone. `comments` holds the comments of the accept rules in iptables.
+/// Returns the subnets that have orphaned accept rules in other programs' firewalls.
+///
+/// cnm records each subnet's accept rules by an empty chain in `inet cnm`. The rules are orphaned if that chain is
+/// gone. `comments` holds the comments of the accept rules in iptables.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
@@ -154,13 +157,15 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
-        // `is_traceable` says that the rules are certainly cnm's, which their comment proves.
+        // The rules' comment proves that cnm has created them, so they may be deleted once the subnet is unused
+        // (`is_traceable`).
         subnets.push(RuleOwner { id, device, address, is_traceable: true });
     }
     Ok(subnets)
 }
 
-/// Deletes orphaned accept rules from iptables and from other programs' nftables tables.
+/// Deletes cnm's accept rules `accepts` from iptables and from other programs' nftables tables. This is for rules of
+/// which the table `inet cnm` has no record.
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
@@ -168,8 +173,8 @@ fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), Ker
     })
 }
 
-/// Deletes the routing mesh's ports if the host has no overlay with `"ingress": true`. Normally `overlay-agent` deletes
-/// them, but it may have stopped.
+/// Unpublishes the routing mesh's ports if no overlay with `"ingress": true` is set up on this host. Normally
+/// `overlay-agent` does this, but it may have stopped.
 fn delete_ingress_ports_without_overlay(nft: &mut Nft) -> Result<(), KernelError> {
     if ingress::has_overlay(nft)? {
         return Ok(());

@@ -44,7 +44,8 @@ const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 /// How many ports the match `multiport` accepts.
 const MULTIPORT: usize = 15;
 
-/// The rule comment that marks a container's chain if this network gives the container no default route.
+/// The rule comment that records that a port is published through a network in which the container has no default
+/// route.
 const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 /// Returns the chain with the published ports of a container in one network.
@@ -136,9 +137,9 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // ADD for the container's other networks must know if this network gives the container no default route. The
-        // loopback rule's comment (`NO_DEFAULT_ROUTE`) stores this fact. So add that rule even if the loop above has
-        // not needed it.
+        // If the container has no default route in this network, always add the `loopback` rule, because its comment
+        // records that fact. A later ADD of another network reads the comment to decide which network serves outside
+        // clients.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }
@@ -179,8 +180,8 @@ impl<'a> Planner<'a> {
         rules
     }
 
-    /// Plans to publish the ports. Rules that a container of the same name has left are replaced. Also returns where
-    /// the container's other networks redirect the same ports.
+    /// Returns the changes that publish the ports, replacing any earlier rules in the container's chain. Also returns
+    /// the DNAT targets that the same host ports have in the container's other networks.
     fn install(&self, tables: &mut Tables<'_>) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
         if let SetMark::Chain(name) = &self.publication.mark
             && !tables.has_chain(NAT, name)?
@@ -210,8 +211,9 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
-        // If a container publishes a port on several networks, the first jump gets the outside clients. Put this
-        // network's jump first if only this network gives the container a default route for its responses.
+        // If a container publishes a port on several networks, outside clients arrive through the network whose rule is
+        // first in `CNI-HOSTPORT-DNAT`. Responses leave by the container's default route. So put this network's rule
+        // first if no other network provides a default route, but this one does.
         let first = has_default_route
             && !other_networks.is_taken
             && !other_networks.redirections.is_empty()
@@ -219,17 +221,18 @@ impl<'a> Planner<'a> {
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
-            // The new jump matches all clients. Move the `-i <interface>` jumps of the container's other networks back
-            // above it, so that clients in those networks still reach the container's address in their own network.
+            // The new first rule in `CNI-HOSTPORT-DNAT` matches all clients. Move the `-i <interface>` rules of the
+            // container's other networks above it, so that their clients still reach the container in their own
+            // network.
             let from_device = other_networks.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
             rules.extend(from_device.map(again));
         }
 
-        // If the container publishes the port on several networks, this network's clients must reach its address in
-        // this network. Jumps with `-i <interface>` ensure that. Also add them if this network gives the container no
-        // default route: a network that is connected later may then put its own jump first.
+        // If the container publishes the port on several networks, each client must reach the container's address in
+        // the client's own network. So add rules with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT`. A network
+        // without a default route gets them in advance, because a network that is connected later may take precedence.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
@@ -250,8 +253,10 @@ impl<'a> Planner<'a> {
 
     /// Finds the rules that publish the same ports on the container's other networks.
     ///
-    /// Fails if another container already publishes one of the ports. That is no error if `may_wait` lets this
-    /// container queue for the port, or if one of the two containers has `conditionsV4` or `conditionsV6`.
+    /// Fails if another container already publishes one of the ports, except in two cases:
+    ///
+    /// - `Publication::may_wait` is set: this container gets the port when the other container is deleted.
+    /// - One of the two containers limits its ports with `conditionsV4` or `conditionsV6`.
     fn other_networks(&self, tables: &mut Tables<'_>) -> Result<OtherNetworks, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
         for port in self.ports() {
@@ -266,7 +271,8 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // For each other chain with one of the ports: the comment of its jump, and whether a jump is unconditional.
+        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports. For each, keep the rule comment
+        // that names its container, and whether a jump to the chain matches on the ports alone.
         let mut chains: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
@@ -313,7 +319,8 @@ impl<'a> Planner<'a> {
         // chain.
         missing.retain(|one| one.rule.target != Some(Target::Return));
         if !self.publication.conditions.is_empty() {
-            // iptables normalises the conditions when it prints them, so compare jumps only by protocol and ports.
+            // iptables may print the matches from `conditionsV4` and `conditionsV6` differently from the configuration.
+            // So compare the rules in `CNI-HOSTPORT-DNAT` only by protocol and ports.
             let packets = |rule: &Rule| {
                 (rule.protocol, rule.matches.iter().find(|one| matches!(one, Match::DestinationPorts(_))).cloned())
             };
@@ -328,14 +335,14 @@ impl<'a> Planner<'a> {
 /// The rules that publish the same host ports on a container's other networks.
 #[derive(Debug, Default)]
 struct OtherNetworks {
-    /// The redirections of the ports to the container's other addresses.
+    /// The DNAT targets that the same host ports have in the container's other networks.
     redirections: Vec<Redirection>,
     /// Whether one of the other networks gives the container a default route.
     have_default_route: bool,
-    /// Whether another container has one of the ports. That container must keep the port, so new rules in
-    /// `CNI-HOSTPORT-DNAT` must come after its rule.
+    /// Whether another container already publishes one of the requested host ports. That container must keep the port,
+    /// so new rules in `CNI-HOSTPORT-DNAT` must come after its rule.
     is_taken: bool,
-    /// The other networks' rules in `CNI-HOSTPORT-DNAT` that have `-i <interface>`.
+    /// The rules in `CNI-HOSTPORT-DNAT` that match clients from the container's other networks, by `-i <interface>`.
     from_devices: Vec<ListedRule>,
 }
 
@@ -346,7 +353,7 @@ fn is_unconditional(rule: &Rule) -> bool {
         && matches.iter().all(|one| matches!(one, Match::Comment(_) | Match::DestinationPorts(_)))
 }
 
-/// Returns the redirection that a rule of a container's chain makes.
+/// Parses the host port and the target of a DNAT rule. Returns `None` for other rules.
 fn redirection(rule: &Rule) -> Option<Redirection> {
     let Some(Target::Dnat(target)) = rule.target else { return None };
     let port =
@@ -359,7 +366,7 @@ fn redirection(rule: &Rule) -> Option<Redirection> {
     })
 }
 
-/// Whether a redirection and a port overlap in their host address. No address means all addresses of the host.
+/// Whether two published ports share a host address. A port without a host address is published at all addresses.
 fn is_same_address(one: &Redirection, port: &PublishedPort) -> bool {
     one.host.is_none() || port.address().is_none() || one.host == port.address()
 }
@@ -384,14 +391,16 @@ fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -
     let prefix = format!("dnat name: {network:?} id: \"");
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
-        // Another program's rule may have a similar comment, so the rule must jump to the container's chain.
+        // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
+        // chain.
         Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&chain_of(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
     Ok(jumps.iter().filter_map(|jump| owner(&jump.rule)).collect())
 }
 
-/// Publishes ports. Returns where the container's other networks redirect the same ports.
+/// Publishes a container's ports in one network. Returns the DNAT targets that the same host ports have in the
+/// container's other networks.
 pub(crate) fn install(
     nft: Option<&mut Nft>,
     owner: &Owner,

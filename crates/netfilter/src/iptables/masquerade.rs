@@ -69,7 +69,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
     let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
-        // Delete the jumps from other programs' chains, which would prevent the deletion of the chain.
+        // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
         to_delete.extend(remaining_jumps);
     }
 
@@ -92,7 +92,8 @@ fn unused_chains(
     for listed in tables.all_rules(NAT, &|rule| container(rule).is_some_and(|id| !keep(&id)))? {
         let id = container(&listed.rule).unwrap_or_default();
         let chain = Owner::new(network, id, "").masquerade_chain();
-        // Another program's rule may have a similar comment, so require the name of the container's chain.
+        // Another program's rule may have a similar comment, so check that the rule is in the container's chain or
+        // jumps to it.
         if listed.chain == chain || listed.rule.jump() == Some(&chain) {
             chains.insert(chain);
         }
@@ -133,7 +134,7 @@ pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, masqueraded: &Ma
     })
 }
 
-/// Describes what is missing of an attachment's masquerading.
+/// Returns a message for each missing masquerading rule of an attachment.
 pub(crate) fn compare(
     mut nft: Option<&mut Nft>,
     owner: &Owner,

@@ -87,7 +87,7 @@ impl<'a> Tables<'a> {
         let mut chains = Vec::new();
         let mut rules = Vec::new();
         for line in text.lines() {
-            // A wrapper may print counters before the rules: `[12:345] -A …`.
+            // Skip the counters that a wrapper script for `iptables-save` may print before a rule: `[12:345] -A …`.
             let line = if line.starts_with('[') { line.split_once(' ').map_or(line, |(_, rule)| rule) } else { line };
             let mut words = line.splitn(3, ' ');
             let word = words.next().unwrap_or_default();
@@ -211,9 +211,10 @@ impl<'a> Tables<'a> {
         Ok(changes)
     }
 
-    /// Lists the jumps to the chain `to`. By netlink, only the chains `from` are searched, because a table can be long.
-    /// If that misses a jump, the kernel refuses to delete the chain, and [`Iptables::change`] retries with
-    /// `iptables-save`.
+    /// Lists the rules that jump to the chain `to`, for example to delete them before that chain.
+    ///
+    /// With netlink, only the chains `from` are searched, because reading a whole table is slow. A missed jump makes
+    /// the deletion of `to` fail. [`Iptables::change`] then retries with `iptables-save`, which lists all chains.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
@@ -314,8 +315,8 @@ impl<'a> Iptables<'a> {
                     plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| refused = Some(error.clone()))?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
-            // An error from `plan` itself (`refused`) is final. After any other error, try again with
-            // `iptables-restore`.
+            // If the netlink transaction has failed, fall back to `iptables-restore`. Do not retry if the error came
+            // from the callback `plan` (saved in `refused`).
             if result.is_ok() || refused.is_some() {
                 return result;
             }
@@ -324,7 +325,8 @@ impl<'a> Iptables<'a> {
     }
 }
 
-/// Plans and applies changes for each of the `programs`, and continues after errors.
+/// Applies the changes that `plan` returns to each iptables variant in `programs`. A failure in one variant does not
+/// stop the others.
 pub(crate) fn change_all(
     mut nft: Option<&mut Nft>,
     programs: &[Program],

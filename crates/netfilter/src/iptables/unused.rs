@@ -12,8 +12,10 @@ use crate::iptables::programs::Variant;
 use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
 use crate::wire::{Nft, Step};
 
-/// Deletes `CNI-FORWARD` and the chain `admin` in both variants, if their only rule is the jump between them. Also
-/// deletes the table `filter` of `iptables-nft` if it is then empty.
+/// Deletes `CNI-FORWARD` and the administrator's chain `admin` from `iptables-nft` and `iptables-legacy`, if the only
+/// rule in these chains is the jump between them.
+///
+/// Also deletes the table `filter` of `iptables-nft` if it is then empty.
 pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> Result<(), KernelError> {
     let programs = find_programs(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
     change_all(nft.as_deref_mut(), &programs, FILTER, |_, tables| plan_deletion(tables, admin))?;
@@ -41,7 +43,7 @@ fn plan_deletion(tables: &mut Tables<'_>, admin: &str) -> Result<Vec<Change>, Ke
     Ok(changes)
 }
 
-/// Deletes the table `filter` if it has only a chain `FORWARD` that does nothing.
+/// Deletes the table `filter` if its only chain is an empty `FORWARD` that accepts all packets.
 fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> {
     let table = nft_table(family, FILTER);
     nft.transact(|nft| {

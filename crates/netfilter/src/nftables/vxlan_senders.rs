@@ -20,10 +20,10 @@ use crate::nftables::upgrade;
 use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
 use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
-/// The set elements that an overlay requires.
+/// The nftables set elements that are needed to accept an overlay's VXLAN packets only from its allowed senders.
 struct RequiredOverlay {
     overlay: Overlay,
-    /// The element in [`OVERLAYS`].
+    /// The overlay's element in the set `vxlan_overlays`. Its comment has a hash by which ADD detects changed senders.
     registration: Element,
     senders: Vec<Element>,
 }
@@ -45,7 +45,8 @@ impl RequiredOverlay {
                 senders
             }
             VxlanSenders::Dynamic { control_plane, devices: names } => {
-                // Accept any sender on these interfaces until `set_hosts` lists the hosts and empties `devices`.
+                // The overlay's hosts are not known yet, so accept VXLAN packets from any sender on these interfaces.
+                // `set_hosts` later replaces the interfaces with the hosts' addresses.
                 let senders = names.iter().flat_map(|name| [devices, underlays6].map(|set| interface(set, name)));
                 let registration = overlay.registration(dynamic_comment(network, *control_plane));
                 return Self { overlay, registration, senders: senders.collect() };
@@ -59,7 +60,7 @@ impl RequiredOverlay {
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
-    /// Returns the required elements for each `Intent::Vxlan` among a plugin's requests.
+    /// Returns the required set elements for each overlay that `intents`, a plugin's firewall requests, asks to filter.
     fn of(network: &str, intents: &[Intent]) -> impl Iterator<Item = Self> {
         intents.iter().filter_map(move |intent| match intent {
             Intent::Vxlan { port, vni, from } => Some(Self::new(network, Overlay { port: *port, vni: *vni }, from)),
@@ -76,12 +77,14 @@ impl RequiredOverlay {
         let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = snapshot.create_chains(nft)?;
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
-        // The use count of a complete chain is the number of its rules, plus one jump.
+        // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
+        // the jumps to it, and this chain should have one jump.
         let uses = snapshot.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.uses as usize);
         let is_whole = uses > chain.rules.len();
 
         match &existing {
-            // The overlay still uses the rules of 0.1.0-beta. Leave them until `upgrade::overlays` replaces them.
+            // The overlay still uses the chain that cnm 0.1.0-beta shares among all overlays. Change nothing until
+            // `upgrade::overlays` has given the overlay its own chain.
             None if upgrade::overlays::has(nft, network)? => return Ok((snapshot.generation, Vec::new())),
             Some(existing) if existing.comment == registration.comment && is_whole => {
                 return Ok((snapshot.generation, steps));
@@ -164,8 +167,8 @@ fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
 /// Accepts an overlay's VXLAN packets only from `hosts`. Does nothing unless the overlay exists and gets its hosts from
 /// a control plane.
 ///
-/// A concurrent DEL needs no lock. Each transaction deletes and re-adds the overlay's element in [`OVERLAYS`]. If DEL
-/// has removed that element, the kernel refuses the whole transaction.
+/// No lock is needed against a concurrent DEL of the overlay. Each transaction deletes and re-adds the overlay's
+/// element in [`OVERLAYS`]. If DEL has removed that element, the kernel refuses the whole transaction.
 pub(crate) fn set_hosts(
     nft: &mut Nft,
     network: &str,
@@ -218,7 +221,8 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
         differences.extend(ruleset::compare_rules(nft, table, JUMPS, &[wanted.overlay.jump()])?);
     }
-    // Missing rules are no fault while the overlay still uses the rules of 0.1.0-beta.
+    // cnm 0.1.0-beta filters all overlays in one shared chain. While this overlay still uses that chain, it needs no
+    // rules of its own.
     if !differences.is_empty() && upgrade::overlays::has(nft, network)? {
         differences.clear();
     }

@@ -42,11 +42,12 @@ const STEPS_PER_PREPARATION: usize = 4096;
 pub struct PolicyTable {
     nft: Nft,
     fixed_chains: [Chain; 4],
-    /// `None` if the table's content is unknown, so that the next [`PolicyTable::apply`] writes everything.
+    /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
+    /// [`PolicyTable::apply`] then rewrites the whole table.
     written: Option<Written>,
 }
 
-/// The objects that this process has created.
+/// The nftables table, sets and chains that this process has created to enforce NetworkPolicies.
 #[derive(Debug, Default)]
 struct Written {
     /// The kernel's handle of the table. A table that was restored from a saved ruleset has another handle.
@@ -163,7 +164,7 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Returns the steps after which the kernel's maps lead each isolated pod to its chain.
+    /// Returns the changes to the verdict maps that send each pod's packets to the chain for its NetworkPolicies.
     fn plan_links(&mut self, written: &Written, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
         let key = |element: &Element| (element.set.name, element.key.clone());
         let mut missing = BTreeMap::new();
@@ -200,8 +201,8 @@ impl PolicyTable {
         Ok(())
     }
 
-    /// Compares the pods' chains and all elements with `ruleset`, which must be the last one that was applied. If they
-    /// differ, the next [`PolicyTable::apply`] writes everything.
+    /// Compares the kernel's chains and set elements with `ruleset`, which must be the last applied ruleset. After a
+    /// mismatch, the next [`PolicyTable::apply`] rewrites the whole table.
     pub fn check_thoroughly(&mut self, ruleset: &Ruleset) -> Result<(), KernelError> {
         let Some(written) = self.written.take() else { return Ok(()) };
         for (filter, number) in &written.chains {

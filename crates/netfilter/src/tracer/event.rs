@@ -18,14 +18,14 @@ use crate::wire::{HEADER, HookPoint, Table, TableFamily, be32};
 pub enum Event {
     /// The packet has reached one of the tracer's own chains.
     Checkpoint(Checkpoint),
-    /// A rule or policy of another table has applied to the packet.
+    /// A rule or chain policy outside of the tracer's own table has applied to the packet.
     Rule(MatchedRule),
 }
 
 /// A packet at the beginning or the end of a netfilter hook.
 #[derive(Debug, Clone, Copy)]
 pub struct Checkpoint {
-    /// The part of the kernel that has the hook.
+    /// Whether the hook belongs to the nftables family `netdev`, to `bridge`, or to IPv4 and IPv6.
     pub layer: Layer,
     /// The hook. A device's ingress hook counts as prerouting.
     pub hook: HookPoint,
@@ -39,7 +39,7 @@ pub struct Checkpoint {
     pub output: u32,
     /// The packet's firewall mark.
     pub mark: u32,
-    /// Whether the tracer itself has dropped the packet here, as `Pattern::stop` requests.
+    /// Whether the tracer's own rule has dropped the packet here on purpose, so that it travels no further.
     pub is_stopped: bool,
 }
 
@@ -123,7 +123,8 @@ pub(super) fn parse(
     let action = parse_action(attributes)?;
 
     if table == own_table {
-        // The tracer's rules go to a chain `pass-N` or `stop-N`, where N is the index of the pattern.
+        // The tracer's rules jump to a chain `pass-N` or `stop-N`. N is the index of the `Pattern`, the description of
+        // packets to trace, that has matched.
         let Action::Jump(target) = action else { return None };
         let (verb, pattern) = target.split_once('-')?;
         let pattern = pattern.parse().ok()?;

@@ -11,12 +11,13 @@ use crate::foreign::records::parse_comment;
 use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 
-/// Whether the subnet has a chain from 0.3.0 that opens all ports except the ones on ufw's allow-lists. With
-/// `"acceptPublishedPorts": true`, cnm would add a second chain under another name, and so open the listed ports, too.
+/// Whether a subnet still has an iptables chain from cnm 0.3.0 that opens its published ports, but skips the ports that
+/// ufw allows only from certain clients.
+///
+/// The caller must then not add the current version's chain, which would open the skipped ports to everyone.
 pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {
-    // The chain's name has a hash of the accept rules' comment. `"acceptPublishedPorts": true` appends `//published` to
-    // that comment, so strip the suffix to get the name of the chain from 0.3.0. Each RETURN rule in that chain leaves
-    // a port to ufw.
+    // Find the chain that cnm 0.3.0 has created. Its name has a hash of the rule comment, which 0.3.0 writes without
+    // the suffix `//published`. A RETURN rule in that chain means that ufw restricts a port.
     let Some(old) = accept.comment.strip_suffix("//published").and_then(parse_comment) else { return Ok(false) };
     Ok(!tables.rules(FILTER, &old.inbound_chain(), &|rule| rule.target == Some(Target::Return))?.is_empty())
 }

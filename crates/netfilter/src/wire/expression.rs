@@ -37,11 +37,11 @@ pub(crate) enum Operator {
 /// A value of a packet or its connection that a rule can load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selector {
-    /// `NFT_META_*`.
+    /// Packet metadata, such as the input interface. The field is an `NFT_META_*` key.
     Meta(u32),
-    /// `NFT_CT_*`.
+    /// A property of the packet's conntrack entry. The field is an `NFT_CT_*` key.
     Ct(u32),
-    /// `NFT_CT_*` of the connection's first packet: `ct original`.
+    /// A conntrack property in the connection's original direction (`ct original`). The field is an `NFT_CT_*` key.
     CtOriginal(u32),
     /// Bytes of a header.
     Payload {
@@ -94,7 +94,7 @@ impl Selector {
     }
 }
 
-/// `NFT_NAT_DNAT`
+/// `NFT_NAT_DNAT`: the NAT type that changes the destination.
 const DNAT: u32 = 1;
 
 /// One instruction of a rule. If a comparison or a look-up fails, the kernel skips the rest of the rule.
@@ -109,11 +109,11 @@ pub(crate) enum Expression {
     },
     /// Converts the number in the first register to network byte order. The field is the number's size in bytes.
     ToNetworkOrder(u32),
-    /// Loads the largest MSS that fits into the routes to both ends: `rt mtu`.
+    /// Loads the largest TCP MSS that the routes to the packet's source and destination allow: `rt mtu`.
     RouteMss,
     /// Lowers the MSS option of a TCP packet to the value in the first register.
     LowerMss,
-    /// Replaces the bytes that begin in the first register by their hash: `jhash … mod <modulus>`.
+    /// Hashes `length` bytes, starting at the first register, and stores the hash there: `jhash … mod <modulus>`.
     Hash {
         length: u32,
         modulus: u32,
@@ -151,10 +151,11 @@ pub(crate) enum Expression {
     /// Sets a header field to the value in the first register, without conntrack: `udp dport set`.
     SetPayload {
         field: Selector,
-        /// The offset of the checksum in the same header, if it has one.
+        /// The offset of the checksum to update, in the header that contains `field`. `None` if that header has none.
         checksum: Option<u32>,
     },
-    /// Loads whether the socket that would get the packet is transparent. Ends the rule if there is no such socket.
+    /// Loads whether the packet's receiving socket has `IP_TRANSPARENT` set. Ends the rule if no socket would receive
+    /// the packet.
     SocketTransparent,
     /// Changes the destination to the address in the first register and the port in the following register.
     Dnat {
@@ -175,7 +176,7 @@ pub(crate) enum Expression {
 }
 
 impl Expression {
-    /// `tcp option maxseg size set rt mtu`.
+    /// Clamps a TCP packet's MSS to the route's MTU: `tcp option maxseg size set rt mtu`.
     pub(crate) const CLAMP_MSS: [Self; 3] = [Self::RouteMss, Self::ToNetworkOrder(2), Self::LowerMss];
 
     pub(super) const fn name(&self) -> &'static str {

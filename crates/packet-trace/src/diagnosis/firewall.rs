@@ -47,7 +47,8 @@ const POLICY_ENGINES: [&str; 5] =
 /// The chains that cnm and Docker create for the administrator's own rules.
 const ADMINISTRATOR_CHAINS: [&str; 2] = ["admin", "DOCKER-USER"];
 
-/// Explains why a packet has entered the hook of `hop`, the last hop of `path`, but has not left it.
+/// Explains why a traced packet has entered a netfilter hook, but has not left it. `path` lists the places where the
+/// packet was seen, and `hop` is the last of them.
 pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error> {
     let is_in_forward_hook = hop.is_at(Layer::Ip, HookPoint::Forward, Position::First);
     let Some(rule) = hop.rules.last().filter(|rule| matches!(rule.action, Action::Drop | Action::Divert)) else {
@@ -100,7 +101,7 @@ fn find_callers(hop: &Hop<'_>, rule: &MatchedRule) -> Vec<MatchedRule> {
     callers
 }
 
-/// Explains a loss in a hook in which no rule of nf_tables has dropped the packet.
+/// Explains why a packet has disappeared in a netfilter hook although no nf_tables rule has dropped it.
 fn explain_untraced(hop: &Hop<'_>) -> Cause {
     let namespace = hop.namespace;
     let hook = format!("{:?}", hop.checkpoint.hook).to_ascii_uppercase();
@@ -155,7 +156,7 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     let port = format!("to any port {} proto {protocol}", headers.destination.port());
     let input = hop.namespace.links.get(&hop.checkpoint.input);
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
-    // Do not advise opening a port to everyone for the sake of one container or one host of the cluster.
+    // If the client is a container or another host of the cluster, advise a ufw rule for only its address.
     let from =
         if is_from_container || hop.is_tunnelled { format!("from {} ", headers.source.ip()) } else { String::new() };
     match hop.checkpoint.hook {

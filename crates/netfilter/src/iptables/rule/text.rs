@@ -96,7 +96,7 @@ fn parse_mark(text: &str) -> Option<(u32, u32)> {
     Some((number(value)?, number(mask)?))
 }
 
-/// A word of a rule. The `!` before an option belongs to its name.
+/// A word in the text of an iptables rule. A negated option such as `! -s` counts as one word.
 struct Word<'a> {
     written: &'a str,
     /// The word without quotation marks and escapes.

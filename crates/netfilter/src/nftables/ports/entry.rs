@@ -20,7 +20,7 @@ fn number(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
 
-/// Appends protocol and port.
+/// Appends a protocol number and a port to the key of an nftables element.
 fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
@@ -61,7 +61,8 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// Returns the key in `publishers` for an attachment's range at position `index`.
+    /// Returns the key of an attachment's port range number `index` in `publishers`, the nftables map from attachments
+    /// to their host ports.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
         Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))
     }
@@ -95,7 +96,8 @@ pub(super) fn publisher(element: &Element) -> Option<OwnerTag> {
     Some(OwnerTag { network: digits(0)?, endpoint: digits(2)? })
 }
 
-/// A host port that leads to an attachment: one element of `published4` or `published6`.
+/// One host port that one attachment publishes. It is stored as an element of the nftables map `published4` or
+/// `published6`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) host_port: HostPort,
@@ -103,15 +105,15 @@ pub(super) struct Entry {
     pub(super) host: Option<IpAddr>,
     pub(super) target: IpAddr,
     pub(super) target_port: u16,
-    /// The host's interface to the endpoint, or empty if it is unknown.
+    /// The host interface that leads to the container, such as its bridge. Empty if it is unknown.
     pub(super) device: String,
     /// The clients whose connections are masqueraded.
     pub(super) masquerade: Hairpin,
     /// Whether the port has `conditionsV4` or `conditionsV6`. It is then redirected by rules, not by map elements.
     pub(super) conditional: bool,
-    /// Whether this network gives the container a default route.
+    /// Whether the container has a default route in the network through which the port is published.
     pub(super) has_default_route: bool,
-    /// Whether this is an ingress port, which several containers of the overlay may share.
+    /// Whether all hosts of the overlay publish this port (routing mesh). Several containers may then share the port.
     pub(super) ingress: bool,
     /// The element's comment, which identifies the attachment and its container ([`Owner::container_comment`]).
     pub(super) comment: String,
@@ -119,7 +121,7 @@ pub(super) struct Entry {
 
 /// The bit that stores `Entry::conditional` in the flags field of a `published4` or `published6` element.
 const CONDITIONAL: u32 = 0x100;
-/// The flag bit that is set if this network gives the container no default route.
+/// The flag bit that is set if the container has no default route in the network through which the port is published.
 const NO_DEFAULT_ROUTE: u32 = 0x200;
 /// The flag bit that is set for an ingress port, which all hosts of the overlay publish.
 const INGRESS: u32 = 0x400;
@@ -148,7 +150,7 @@ impl Entry {
             masquerade: publication.masquerade,
             conditional: !publication.conditions.is_empty(),
             has_default_route: publication.has_default_route,
-            // A port with a hostIP is published only on this host.
+            // A port with a hostIP stays out of the routing mesh (`ingress`): only this host publishes it.
             ingress: publication.ingress && port.address().is_none(),
             comment: comment.clone(),
         };
@@ -159,14 +161,15 @@ impl Entry {
         OwnerTag::read(&self.comment).as_ref() == Some(tag)
     }
 
-    /// Whether two entries describe the same publication. Ignores `has_default_route`, which releases before 0.1.0 did
-    /// not store.
+    /// Whether two entries are equal except for `has_default_route`, which releases before 0.1.0 do not store.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         *self == Self { has_default_route: self.has_default_route, ..other.clone() }
     }
 
-    /// Whether two different containers compete for the same host port. Ports with conditions never conflict. Neither
-    /// do ingress ports of the same overlay, which are load-balanced.
+    /// Whether two different containers compete for the same host port.
+    ///
+    /// Ports with `conditionsV4` or `conditionsV6` never conflict. Neither do ports in the same overlay's routing mesh,
+    /// which are load-balanced.
     pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.host_port == other.host_port
             && (self.host.is_none() || other.host.is_none() || self.host == other.host)
@@ -271,7 +274,8 @@ impl Entry {
         Element { data: data.done(), comment: self.comment.clone(), ..Element::new(map, key) }
     }
 
-    /// Returns the element that masquerades connections.
+    /// Returns the set element that enables masquerading for connections to this published port. `None` if masquerading
+    /// is off, or the host interface that leads to the container is unknown.
     fn masquerade_element(&self) -> Option<Element> {
         let maps = maps(self.host_port.family);
         let set = match self.masquerade {
@@ -298,10 +302,11 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Derives all set elements from the entries of one host port.
+/// Returns the nftables elements that store the `entries` of one host port, and that perform the port's NAT.
 ///
-/// Several attachments of a container may publish the same port. The first attachment with a default route serves all
-/// clients, except that each other attachment serves its own network. If the first is deleted, the next takes over.
+/// A container may publish the same port on several networks. Clients in one of these networks reach the container's
+/// address in that network. All other clients arrive through the first network that gives the container a default
+/// route. If that network is disconnected, the next one takes over.
 ///
 /// If a second container publishes the same port, it waits: it gets no DNAT element as long as an earlier container has
 /// the port at the same host address, or at all addresses.
