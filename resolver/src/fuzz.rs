@@ -75,7 +75,7 @@ pub fn forward_queries(mut input: &[u8]) {
             let attempts = (0..SERVERS).map(|rank| simulate_server(&mut input, &query, rank, &health[rank])).collect();
             let start = Instant::now();
             let response = forward(attempts).await;
-            // Each server but the last delays the next by at most a second.
+            // The resolver waits at most one second for a server before it also queries the next server.
             assert!(start.elapsed() <= TIMEOUT + Duration::from_secs(SERVERS as u64));
             if let Some(response) = response {
                 assert_eq!(query.accept_response(query.id(), response.clone()), Some(response));
@@ -84,7 +84,7 @@ pub fn forward_queries(mut input: &[u8]) {
     });
 }
 
-/// Takes the behaviour of one server from the input.
+/// Simulates an upstream server, whose delay and response are taken from the fuzzer's `input`.
 fn simulate_server(input: &mut &[u8], query: &Rc<Query>, rank: usize, health: &Rc<Health>) -> Attempt {
     let [delay, length] = [(); 2].map(|()| input.split_off_first().copied().unwrap_or_default());
     let message = input.split_off(..input.len().min(usize::from(length / 2))).unwrap_or_default();

@@ -37,7 +37,7 @@ pub(crate) enum SocketLocation {
 #[derive(Debug)]
 pub(crate) struct Handler {
     place: SocketLocation,
-    /// The file names of the networks whose container names this handler resolves.
+    /// The networks whose container names this handler resolves, each by its file name in `/run/cnm-dns/networks`.
     network_names: RefCell<Vec<String>>,
     networks: Rc<Networks>,
     upstream: Rc<Upstream>,
@@ -114,7 +114,8 @@ impl Handler {
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
-    /// Returns the key under which the limits count `peer`. A whole sandbox is one client, with the key `None`.
+    /// Identifies the client for the limits on concurrent queries and connections. At a gateway, the client is the
+    /// source address. A whole sandbox is one client, `None`.
     fn client(&self, peer: SocketAddr) -> Client {
         (self.place == SocketLocation::Gateway).then(|| peer.ip())
     }
@@ -177,19 +178,20 @@ impl Handler {
             exchange: self.upstream.exchange(&query, server, Origin::Host),
             health: self.upstream.health.get(server),
         });
-        // No permit is needed: the original query already counts against its container's limit.
+        // The resolver has sent this query to itself. The container's original query already counts against the limit
+        // on forwarded queries, so take no second permit.
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
-    /// Chooses the upstream servers for a query. The first network that configures servers wins; the default is the
-    /// host's servers.
+    /// Chooses the upstream servers for a query: the servers of the first network that configures any, or else the
+    /// servers in the host's `resolv.conf`.
     ///
     /// If all networks of a container are internal, its queries must not leave through the host. The configured servers
-    /// are then queried only from the sandbox, which reaches no more than the container does. The exception is a server
-    /// at the network's gateway.
+    /// are then queried from the container's own namespace. Only a server at the network's gateway address is still
+    /// queried from the host.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
-        // An internal network's upstream servers count only if the container has no regular network.
+        // Use an internal network's upstream servers only if all of the container's networks are internal.
         let with_servers =
             networks.iter().find(|network| network.internal == is_internal_only && !network.forward.is_empty());
         let servers = match with_servers {

@@ -16,7 +16,7 @@ pub(crate) struct Limit {
     used: Rc<RefCell<BTreeMap<Client, usize>>>,
 }
 
-/// One unit of a client's [`Limit`], which is released on drop.
+/// Counts one running query or open connection against a client's [`Limit`], until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     client: Client,

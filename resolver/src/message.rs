@@ -92,7 +92,7 @@ pub(crate) enum Record<'a> {
 pub(crate) enum Invalid {
     /// The message is not a query, and gets no response.
     NoQuery,
-    /// The query is malformed or unsupported, and gets the contained error response.
+    /// The query is malformed or unsupported. The field is the error response to send to the client.
     Rejected(Vec<u8>),
 }
 

@@ -123,7 +123,7 @@ impl NetworkIndex {
         self.names.get(short_name).map(Vec::as_slice)
     }
 
-    /// Whether the name of a container may also exist outside of the network, like the alias `example.com`.
+    /// Whether `name` is a container's name that may also exist in the public DNS, like the alias `example.com`.
     pub(crate) fn is_public_alias(&self, name: &str) -> bool {
         name.contains('.') && self.names.contains_key(name) && !self.is_in_domain(name)
     }
@@ -144,7 +144,7 @@ impl NetworkIndex {
         self.reverse.iter().filter(move |(_, containers)| is_local(containers)).map(|(address, _)| *address)
     }
 
-    /// Whether all upstream servers of the network are its own gateways.
+    /// Whether the network configures upstream DNS servers, and all of them are the network's own gateway addresses.
     pub(crate) fn forwards_only_to_gateways(&self) -> bool {
         !self.forward.is_empty() && self.forward.iter().all(|server| self.servers.contains(server))
     }

@@ -49,18 +49,20 @@ pub(crate) struct Sandboxes {
 /// A sandbox in which queries are answered.
 struct OpenSandbox {
     file: SandboxFile,
-    /// Whether the sandbox's path exists in the resolver's mount namespace. It may not with rootless podman, which runs
-    /// each call in a separate mount namespace.
+    /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
+    /// podman, which runs each plugin call in a separate mount namespace.
     is_visible: bool,
     /// The number of consecutive scans that found no process in the sandbox.
     abandoned: u32,
     /// The handler that all sockets of the sandbox share.
     handler: Rc<Handler>,
-    /// The listeners, by address. Empty if another DNS server uses 127.0.0.11, and the kernel cannot redirect queries.
+    /// The resolver's listening sockets in this sandbox, by address. There are none if another DNS server occupies
+    /// 127.0.0.11 on a kernel that cannot redirect queries.
     listeners: BTreeMap<SocketAddr, Listener>,
     /// Which destination addresses are redirected to the listeners.
     redirection: Redirection,
-    /// Whether the kernel redirects the queries. Otherwise the sockets bind port 53.
+    /// Whether nftables rules redirect DNS queries to the resolver's sockets. If not, the sockets bind port 53
+    /// directly.
     is_redirected: bool,
 }
 
@@ -87,8 +89,8 @@ impl Sandboxes {
             && self.directory.list_networks().is_ok_and(|all| all.is_empty())
     }
 
-    /// Calls [`Self::update_all`] if a file has changed since the last call. This must be cheap, because GC sends one
-    /// `catch-up` request per network.
+    /// Calls [`Self::update_all`] if the directory `networks` or `sandboxes` in `/run/cnm-dns` has changed since the
+    /// last call. This must be cheap, because CNI's GC triggers it once per network.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         // Do not trust a very recent modification time, because a further change could get the same time.
         let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
@@ -166,7 +168,7 @@ impl Sandboxes {
         networks.sort();
         networks.dedup();
         if networks.is_empty() {
-            // The sandbox has lost its last attachment. Delete its rules if the namespace still exists.
+            // The sandbox has left its last network. Delete its DNS redirection rules if the namespace still exists.
             if let Some(closed) = self.open.remove(&file.inode)
                 && closed.is_redirected
                 && let Some(path) = find_netns_path(file, peer)
@@ -183,12 +185,12 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
         };
-        // Update the sandbox in place if it has sockets. It has none if another DNS server occupied 127.0.0.11. That
-        // server may have exited since, so such a sandbox is set up from scratch below.
+        // If the resolver already has sockets in the sandbox, keep them. Otherwise try to open them below: another DNS
+        // server that has occupied 127.0.0.11 may have exited by now.
         if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
             open.handler.set_networks(networks);
-            // Install the rules even if the addresses are unchanged, so that REPAIR restores rules that another program
-            // has deleted.
+            // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
+            // another program has deleted.
             if open.is_redirected {
                 let sockets = open.listeners.keys().copied().collect();
                 let installed = redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?;
@@ -203,9 +205,10 @@ impl Sandboxes {
         Ok(())
     }
 
-    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox. A sandbox file's flag `has_own_resolver` says
-    /// that the runtime runs such a server. The flag is trusted without looking for the server's socket, because Docker
-    /// may start its DNS server only after the plugins have run.
+    /// Whether 127.0.0.11 belongs to another DNS server in a sandbox.
+    ///
+    /// If the runtime has announced its own server (`has_own_resolver`), the answer is yes even without a listening
+    /// socket. Docker may start its DNS server only after the plugins have run.
     fn has_foreign_resolver(&self, file: &SandboxFile, path: &str) -> Result<bool, String> {
         if self.attachments.values().any(|other| other.has_own_resolver && other.has_same_netns(file)) {
             return Ok(true);
@@ -245,7 +248,7 @@ impl Sandboxes {
         self.gateways.check()
     }
 
-    /// Returns the paths of the network namespaces that have sockets.
+    /// Returns the paths of the network namespaces that the resolver serves.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
         self.open.values().filter_map(|open| find_netns_path(&open.file, None))
     }

@@ -32,10 +32,10 @@ const MIN_BUFFER: u16 = 4096;
 #[derive(Debug)]
 pub(crate) enum Origin {
     Host,
-    /// The sandbox that contains this listening socket.
+    /// A container's network namespace, identified by the resolver's listening socket in it.
     Sandbox(Weak<UdpSocket>),
-    /// The host's namespace, as a fallback if the sandbox cannot reach the server. The value records whether the server
-    /// has ever responded in the sandbox. If it has, the fallback is skipped.
+    /// The host's namespace, as a fallback for a container that cannot reach the server. The fallback is skipped if
+    /// `Health` shows that the server has ever answered a query from the container's namespace.
     HostFallback(Rc<Health>),
 }
 

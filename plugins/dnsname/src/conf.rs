@@ -73,8 +73,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(host_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): a Nomad container that was attached by that release lacks the names from `nomad_names`, so CHECK
-    // must not require them. REPAIR rewrites the container's list of DNS names, and so needs all of them.
+    // COMPAT(0.2.0): that release does not register a Nomad container's job, group and allocation id as DNS names. So
+    // CHECK must not require these names. A repair rewrites all of the container's names, so it includes them.
     if request.command != Command::Check || request.is_repair {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
         names.extend(with_domain(of_nomad, domain));
@@ -99,8 +99,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
 /// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // The list names only the keys of `CNI_ARGS` that are accepted without `IgnoreUnknown=1`. The `NOMAD_*` keys can be
-    // read although they are not listed.
+    // The `NOMAD_*` keys need not be listed here to be read. The list only says which keys of `CNI_ARGS` are accepted
+    // without `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))
@@ -108,7 +108,8 @@ fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
         return Ok(Vec::new());
     };
     let id = id.get(..NOMAD_SHORT_ID).unwrap_or(id).to_owned();
-    // If the job sets `K8S_POD_NAME` in `cni.args`, that name replaces `JOB` and `JOB-GROUP`.
+    // If the Nomad job sets `K8S_POD_NAME` in `cni.args`, that is the container's DNS name. Then omit the names that
+    // are derived from the job and the group.
     Ok(if arguments.get("K8S_POD_NAME").is_some() { vec![id] } else { vec![job.into(), format!("{job}-{group}"), id] })
 }
 

@@ -107,8 +107,8 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
         // the network only if the network is internal.
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
-    // The host is not the gateway, so having no route out of the network is the only sign of an internal network.
-    // COMPAT(0.1.0): that release created such networks without the key `internal`.
+    // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
+    // COMPAT(0.1.0): that release does not write the key `internal` for such networks, so it must be inferred.
     Ok(true)
 }
 
