@@ -109,8 +109,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     } else {
         command.networks()
     };
-    // A Docker network may have been saved without its name. Query Docker for the names on the command line, so that
-    // the command finds those networks, too.
+    // cnm may know a Docker network only by its id, for example right after `docker network create`. Ask Docker about
+    // the network names on the command line, so that the command finds such a network, too.
     if is_root() {
         for wanted in names.into_iter().flatten() {
             docker_driver::learn_names(runtime, |name| name == wanted);
@@ -155,7 +155,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Prune(arguments) => {
             require_root()?;
             wait_for_deleted_sandboxes(runtime)?;
-            // Ask before signals are blocked, so that Ctrl-C works at the prompt.
+            // Ask the user for confirmation before `prepare_change` blocks signals, so that Ctrl-C works at the prompt.
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;
             let is_dry_run = arguments.dry_run;

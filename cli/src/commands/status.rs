@@ -31,7 +31,8 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
 
     tables.push(probes_text(&report.probes, style));
     tables.retain(|table| !table.is_empty());
-    // Show which published ports pass the chains of other firewalls, such as ufw, that drop packets by default.
+    // Show which published ports are open in other firewalls, such as ufw, whose policy or catch-all rule drops
+    // forwarded packets.
     if !report.default_drop_chains.is_empty() {
         tables.push(default_drop::describe(&report.default_drop_chains));
     }
@@ -69,7 +70,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
-    // Without CNI's STATUS call, the plugins have not examined the host. Tell the user what was checked instead.
+    // If the plugins' STATUS was not called, nothing has examined the host. Tell the user what was checked instead.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",
@@ -98,7 +99,7 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     Ok(Output::new(text, json).with_problems(&findings.problems))
 }
 
-/// Formats a table of the connections that were probed with a test packet, and the lines `not probed:`.
+/// Formats a table with the results of the test packets, followed by a line for each test that was skipped.
 fn probes_text(probes: &Probes, style: Style) -> String {
     let rows = Vec::from_iter(probes.outbound.iter().chain(&probes.ports).map(probe_row));
     let mut text = if rows.is_empty() { String::new() } else { style.table(["PROBE", "NETWORK", "RESULT"], &rows) };
@@ -113,7 +114,7 @@ fn probe_row(ProbedConnection { network, from, to, protocol, state, cause }: &Pr
     [format!("{from} → {to}/{protocol}"), network.clone().unwrap_or_default(), escape_control_characters(&result)]
 }
 
-/// Formats the lines `examined:` and `not examined:`.
+/// Formats the lines that tell the user what `cnm status` has examined, and what it has not.
 fn scope_text(findings: &Findings, style: Style) -> String {
     let mut text = String::new();
     if !findings.examined.is_empty() {

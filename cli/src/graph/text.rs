@@ -8,7 +8,7 @@ const WIDTH: usize = 80;
 /// Longer names are shortened to this width.
 const NAME_WIDTH: usize = 24;
 
-/// Draws each network as a tree with its containers. Empty lines separate trees of several lines.
+/// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.
 pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
     let mut text = String::new();
     let mut after_long_tree = false;

@@ -19,7 +19,8 @@ const MONTHS: [&str; 12] = [
 ];
 /// The weekdays, starting with Thursday because 1970-01-01 was a Thursday.
 const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
-/// Go's zero time (the year 1) as a Unix timestamp. It is the creation time of networks without a file.
+/// Go's zero time (the year 1) as a Unix timestamp. It is the creation time of a network that has no configuration
+/// file.
 const ZERO_TIME: i64 = -62_135_596_800;
 
 /// Converts a time like `2026-12-18T16:38:19Z` to `2026-12-18 16:38:19 +0000 UTC`.

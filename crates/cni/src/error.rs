@@ -8,7 +8,7 @@ use std::path::Path;
 pub enum Code {
     /// 1: the plugin does not support the `cniVersion` of the configuration.
     IncompatibleVersion,
-    /// 2: the plugin does not support this value of a key. The message names both.
+    /// 2: the configuration has an unsupported value. The message names the key and the value.
     UnsupportedField,
     /// 3: the container is unknown, so there is nothing to delete.
     UnknownContainer,
@@ -83,7 +83,7 @@ pub struct Error {
     pub code: Code,
     /// What is wrong, in one sentence that names the object, or the JSON path and the value.
     pub msg: String,
-    /// How to fix the problem, or a second failure. May be empty.
+    /// Advice on how to fix the problem, or a further error, for example from the rollback. May be empty.
     pub details: String,
 }
 

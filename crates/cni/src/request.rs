@@ -139,7 +139,8 @@ impl Request {
         self.conf().flag(HOST_ONLY).unwrap_or_default()
     }
 
-    /// Returns whether a third-party IPAM plugin must be skipped ([`OWN_IPAM_ONLY`]).
+    /// Returns whether the caller asks CHECK, STATUS and GC to call the IPAM plugin only if it is one of cnm's
+    /// ([`OWN_IPAM_ONLY`]).
     #[must_use]
     pub fn is_own_ipam_only(&self) -> bool {
         self.conf().flag(OWN_IPAM_ONLY).unwrap_or_default()

@@ -15,7 +15,7 @@ pub const CNM: &str = "cnm";
 pub const PODMAN_ID: &str = "podmanID";
 /// The configuration key that holds Docker's id of the network.
 pub const DOCKER_ID: &str = "dockerID";
-/// The key in `args` with the options of `--ipam-opt`.
+/// The key in the configuration's `args` that stores the `--ipam-opt` options with which the network was created.
 pub const IPAM_OPTIONS: &str = "ipam_options";
 
 /// A network's id, labels, options and origin. Container engines show these values; plugins do not need them.

@@ -33,7 +33,7 @@ pub struct Runtime {
     pub config_dir: PathBuf,
     /// `CNI_PATH`: directories, separated by `:`.
     pub path: String,
-    /// The saved results.
+    /// The CNI cache, which has the configuration and the result of each ADD.
     pub cache: Cache,
     /// The plugin processes that are reused between calls. `None` unless [`Runtime::batched`] has created this runtime.
     batch: Option<Arc<Mutex<Batch>>>,
@@ -107,7 +107,7 @@ impl Runtime {
         Self { batch: Some(self.batch.clone().unwrap_or_default()), ..self.clone() }
     }
 
-    /// Like [`Runtime::batched`], but the copy shares no process with this runtime.
+    /// Returns a copy of the runtime that reuses plugin processes between calls, but shares none of them with `self`.
     pub(crate) fn with_own_batch(&self) -> Self {
         Self { batch: Some(Arc::default()), ..self.clone() }
     }
@@ -190,8 +190,10 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Replaces `acceptPublishedPorts` in `network`, a configuration that was saved with an attachment, with the
-    /// network's [current value](crate::published_ports). Returns whether that value may be outdated.
+    /// Sets `acceptPublishedPorts` in `network`, a configuration that was saved at ADD, to the
+    /// [current value](crate::published_ports) in the network's file.
+    ///
+    /// If that file cannot be read, uses a saved value and returns `Certainty::MayBeOutdated`.
     pub fn update_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),

@@ -21,16 +21,17 @@ use model::{
 
 use crate::errors::Failures;
 
-/// Selects where doubtful firewall rules may be deleted as stale.
+/// Selects in which networks cnm deletes firewall rules that look stale, but cannot be proved to be stale.
 ///
-/// A rule is doubtful (not [traceable](RuleOwner::is_traceable)) if it may belong to a reference plugin, or does not
-/// record the host interface that leads to its container.
+/// The proof is missing if a reference plugin may have created the rule, or if the rule does not record the host
+/// interface that leads to its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Untraceable {
-    /// Deletes rules of doubtful origin only in networks for which cnm has created links, and only if the rules lead to
-    /// a bridge of the host.
+    /// Rules that look stale without proof are deleted only if cnm has created links for their network, and the bridge
+    /// to which their container was attached still exists.
     OfOwnNetworks,
-    /// Deletes stale rules of doubtful origin in any network. Used when existing rules conflict with an ADD.
+    /// Rules that look stale without proof are deleted in any network. ADD uses this when existing rules conflict with
+    /// its own.
     All,
 }
 
@@ -67,8 +68,8 @@ fn delete_selected(
         return Ok(Vec::new());
     }
 
-    // Search again under the lock. A concurrent ADD creates its link first and its rules under the lock, so its rules
-    // are never seen without its link.
+    // Search again under the host-wide lock. The rules of a concurrent ADD cannot look stale then: ADD creates the
+    // container's link first, and holds the lock while it creates the rules.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     let mut stale = find(lock.kernel(), untraceable)?;
     stale.retain(is_selected);
@@ -98,8 +99,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
         let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
-        // Without an interface or address, there is no place to look for the rule's container, so the rule stays. A
-        // network's rules need neither, because the network's links are found by their group and alias.
+        // Keep rules that name neither an interface nor an address, because their container cannot be looked for. Rules
+        // for a whole network are the exception: link groups and aliases show whether the network exists.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -110,10 +111,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // Rules are not stale while a link's alias or group names their container or network. A macvlan or ipvlan has no
-    // link on the host, so search the sandboxes, too. Skip veth, ifb and VXLAN devices there: cnm labels these kinds
-    // only in the namespace in which it runs, so such a label comes from a nested cnm, as on a cluster node in a
-    // container.
+    // A macvlan or ipvlan container has no link on the host. So also look in the other namespaces for links whose alias
+    // or group shows that a container or network still exists. Skip veth, ifb and VXLAN devices there: only another cnm
+    // that runs inside that namespace would have labelled them.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);
@@ -141,7 +141,8 @@ struct Marks {
     /// The groups of all links. cnm derives three groups from a network's name: for its endpoints, for endpoints that
     /// DEL is removing (`leaving_group`), and for shared links such as the bridge.
     groups: HashSet<u32>,
-    /// The groups of VXLAN devices. An overlay with `ingress` or `podNetwork` keeps its rules without an endpoint.
+    /// The link groups of the VXLAN devices. Such a device shows that its overlay still needs firewall rules. With the
+    /// key `ingress` or `podNetwork`, that is the case even without containers.
     overlays: HashSet<u32>,
 }
 
@@ -182,7 +183,8 @@ impl Marks {
     }
 }
 
-/// Returns the host link through which some firewall rules expect to reach their container, usually a bridge.
+/// Returns the host link, usually a bridge, that leads to the container or subnet `rule_owner`. The link is found by
+/// the interface name or IP address in the firewall rules.
 fn find_device<'a>(
     kernel: &mut dyn Kernel,
     links: &'a [Link],
@@ -190,8 +192,8 @@ fn find_device<'a>(
 ) -> Result<Option<&'a Link>, Error> {
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
         // There is no link to examine in three cases:
-        // - The owner is a network. The groups and aliases of all links already show whether it exists.
-        // - The owner is a subnet whose rules were replaced by newer rules.
+        // - The rules are for a whole network. Link groups and aliases already show whether the network exists.
+        // - The rules are for a subnet, and newer rules have replaced them.
         // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -215,18 +217,19 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
         }
         _ => None,
     };
-    // Only a bridge has ports that show who is attached. Any other device may still lead to the container.
+    // If `device` is not a bridge, it has no ports to search for the container. Assume that the container exists.
     let Some(bridge) = bridge else { return true };
     let ports = || links.iter().filter(|port| port.master == bridge);
     let find_port = |is_wanted: &dyn Fn(IpAddr) -> bool| {
         ports().find(|port| OwnerTag::addresses(&port.alias).iter().any(|address| is_wanted(address.addr())))
     };
 
-    // `holder` is the alias of the port that now has the rule's address. It may belong to a newer container.
+    // Find the bridge port whose alias lists the IP address in the firewall rule. The port may belong to a newer
+    // container that has reused the address.
     let holder = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, holder) {
-        // A subnet is in use if a port has an address in it, or if a port's addresses are unknown. An alias has `[?]`
-        // if the addresses did not fit.
+        // A subnet is in use if a container on the bridge has an address in it, or has unknown addresses. Each bridge
+        // port's alias lists its container's addresses, or has `[?]` if they did not fit.
         (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {
@@ -235,7 +238,8 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
                         || port.alias.contains("[?]")
                 })
         }
-        // Ignore the network's name: Multus passes different names to the main plugin and to the chained plugins.
+        // Compare only the container and interface, not the network name. Multus passes one network name to the plugin
+        // that creates the link, and another to the chained plugins that create the rules.
         (RuleOwnerId::Endpoint { tag, .. }, Some(alias)) => {
             OwnerTag::read(alias).is_none_or(|port_tag| port_tag.endpoint == tag.endpoint)
         }

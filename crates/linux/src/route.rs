@@ -141,7 +141,7 @@ pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError>
         Some(route) if route.gateway == Some(address) => holder = Some("the host's router"),
         _ => {}
     };
-    // Ignore refusals: they mean that there is no route to the address.
+    // Ignore the kernel's error replies: they mean that there is no route to the address.
     socket.exchange(&batch, look_up).map_err(failed)?;
     Ok(holder)
 }
@@ -218,7 +218,8 @@ fn parse_routes(message: &Message<'_>, index: u32) -> Vec<Route> {
     }
 
     let metrics = Attributes::inside(attributes.find(RTA_METRICS).unwrap_or_default());
-    // The kernel shows lo as the link of unreachable IPv6 routes.
+    // The index 0 asks for `unreachable` routes. Ignore their next hops, because for IPv6 the kernel reports `lo`
+    // instead of no link.
     let next_hops = if index == 0 { vec![NextHop::default()] } else { next_hops(header, attributes) };
     next_hops
         .into_iter()

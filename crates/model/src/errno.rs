@@ -30,7 +30,7 @@ pub const ERANGE: i32 = 34;
 pub const ELOOP: i32 = 40;
 /// The bridge is full: it has 1,023 ports.
 pub const EXFULL: i32 = 54;
-/// The object has changed since it was read.
+/// The nftables ruleset has changed since it was read, so the transaction was refused.
 pub const ERESTART: i32 = 85;
 /// The kernel, or this kind of link, does not support the request.
 pub const EOPNOTSUPP: i32 = 95;
@@ -38,7 +38,7 @@ pub const EOPNOTSUPP: i32 = 95;
 pub const EAFNOSUPPORT: i32 = 97;
 /// The UDP port is in use, or another link on the same parent has the MAC address.
 pub const EADDRINUSE: i32 = 98;
-/// The address is not available. Also: no interface can have the MAC address.
+/// The address is not available. Also: the MAC address is not valid for an interface.
 pub const EADDRNOTAVAIL: i32 = 99;
 /// The link is down.
 pub const ENETDOWN: i32 = 100;

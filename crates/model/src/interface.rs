@@ -34,8 +34,8 @@ pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: us
     Ok(())
 }
 
-/// Returns the addresses that the link `ifname` in the sandbox has, as the result of ADD lists them. Addresses without
-/// an interface belong to every link.
+/// Returns the addresses that an ADD result assigns to the container's interface `ifname`. Includes the addresses for
+/// which the result names no interface.
 #[must_use]
 pub fn addresses_of(result: &AddResult, ifname: &str) -> Vec<Ip> {
     let is_on_link = |ip: &&Ip| {
@@ -118,7 +118,8 @@ fn resources(link: &str, lease: &AddResult, dad: Dad, announce: Announce) -> Vec
     resources
 }
 
-/// Returns a sysctl of the sandbox. It is skipped if the kernel does not have it, for example without IPv6.
+/// Describes a sysctl that ADD sets in the container's namespace. ADD skips it if the kernel does not have it, for
+/// example without IPv6.
 #[must_use]
 pub fn sandbox_sysctl(key: &str, value: &str) -> Resource {
     Resource::Sysctl(Sysctl::optional(Netns::Sandbox, key, value))

@@ -107,7 +107,7 @@ pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Opt
     }
 }
 
-/// Returns the error if `CNI_NETNS` is the host's network namespace, with the code and text of the reference plugins.
+/// Builds the error for a `CNI_NETNS` that is the host's namespace. Its code and message match the reference plugins.
 fn same_netns_error() -> Error {
     Error::new(Code::InvalidNetns, "plugin's netns and netns from CNI_NETNS should not be the same")
         .with_details("this is the host's network namespace; a container there needs no network, or one of type host")

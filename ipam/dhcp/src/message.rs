@@ -34,7 +34,7 @@ pub(crate) const USER_CLASS: u8 = 77;
 pub(crate) const CLASSLESS_ROUTES: u8 = 121;
 
 const MAGIC_NUMBER: u32 = 0x6382_5363;
-/// Length of a message without options, with the magic number.
+/// The length of a DHCP message before its options, including the magic cookie.
 const HEADER: usize = 240;
 /// Messages are padded to this length, because some servers and relays ignore shorter ones (RFC 1542, section 2.1).
 const MIN_LENGTH: usize = 300;

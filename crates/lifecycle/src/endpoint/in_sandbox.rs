@@ -153,8 +153,8 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Compares the endpoint's link with its description, and its MAC address with the address in `inner`, the sandbox
-/// interface in prevResult. Links that the reference plugins created have no alias.
+/// Checks that the container's link matches `spec`, and has the MAC address of `inner`, its entry in prevResult. A
+/// missing alias is accepted, because the reference plugins set none.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
@@ -175,9 +175,9 @@ pub(crate) fn check(
         None => None,
     };
     let parent = parent.map_or(0, |parent| parent.parent_for(&spec.kind));
-    // Do not expect the described MAC address: in mode passthru, a macvlan has its parent's address instead.
+    // Ignore the MAC address in `spec`: in mode passthru, a macvlan has its parent's address instead.
     compare_link(&link, &LinkSpec { mac: None, ..spec.clone() }, parent).map_err(|what| drift(&object, what))?;
-    // The parent should be on the host, but the kernel reports a parent in the link's own namespace.
+    // Fail if the link's parent should be on the host, but is in the container's namespace.
     if spec.requested_in() != spec.netns && link.parent_netns.is_none() {
         return Err(drift(object, "does not have a parent on the host"));
     }

@@ -24,7 +24,7 @@ const NLMSG_HEADER: usize = 16;
 
 static CACHE: Mutex<Option<LinkCache>> = Mutex::new(None);
 
-/// Links that were listed, and have not changed since.
+/// A cache of netlink link dumps. The kernel's notifications invalidate the entries that have changed.
 pub(super) struct LinkCache {
     notifications: Netlink,
     /// The links of the host, by index. `None` if they must be listed again.
@@ -140,7 +140,8 @@ impl LinkCache {
 
     /// Reads the header of one notification, and invalidates the cached link or namespace that it refers to.
     fn read_notification(&mut self) -> Result<(), Errno> {
-        // The first 12 bytes of the payload contain the link index or the netns ID. The kernel discards the rest.
+        // Read only the first 12 bytes of the payload, which contain the link index or the netns ID. The kernel
+        // discards the rest of the message.
         let mut bytes = [0; NLMSG_HEADER + 12];
         let mut control = nix::cmsg_space!(i32);
         let mut buffers = [IoSliceMut::new(&mut bytes)];

@@ -52,7 +52,7 @@ pub(super) struct U32Key {
     pub(super) offset: u32,
 }
 
-/// `struct tcmsg`.
+/// Encodes a `struct tcmsg`, the header of a traffic control message.
 pub(super) fn header(link: u32, handle: u32, parent: u32, info: u32) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     for (at, value) in [(4, link), (8, handle), (12, parent), (16, info)] {

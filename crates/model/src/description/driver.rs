@@ -42,7 +42,8 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// When the network's host links are deleted.
     pub lifetime: LinkLifetime,
-    /// Whether the host needs the network even without endpoints, like an overlay with `ingress`.
+    /// Whether the network must stay set up on a host without containers. For example, an overlay with `ingress` still
+    /// forwards published ports to other hosts.
     ///
     /// If so, GC and the last DEL keep the links and firewall rules. `cnm network rm` or `cnm prune` deletes them once
     /// the network's configuration is removed.
@@ -53,7 +54,7 @@ pub struct Network {
     /// Name of the link by which the host has a route to each endpoint (`hostAccess` of macvlan). DEL finds the
     /// endpoint's route by its metric ([`Owner::route_metric`]).
     pub access_link: Option<String>,
-    /// Name of the bridge that has static entries for each endpoint ([`Resource::BridgeEntries`]).
+    /// Name of the bridge that has static FDB and neighbour entries for each container ([`Resource::BridgeEntries`]).
     pub bridge_entries: Option<String>,
     /// Names of links that ADD creates only with some configurations. DEL and GC always look for them, because the
     /// configuration may have changed since ADD.
@@ -91,17 +92,17 @@ pub enum EndpointLinks {
     },
 }
 
-/// What one endpoint has before the IPAM plugin gives it addresses.
+/// The kernel objects, such as a veth pair, that ADD creates for a container before it has IP addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Endpoint {
     /// The link that connects the sandbox with the network. ADD creates it first; if its name is taken, ADD fails and
     /// nothing was changed. `None` for drivers that create no link.
     pub link: Option<crate::LinkSpec>,
-    /// The endpoint's other objects, in the order in which they are created.
+    /// The container's kernel objects besides its link, in the order in which ADD creates them.
     pub resources: Vec<Resource>,
 }
 
-/// What an endpoint needs in addition when the IPAM plugin has given it addresses, and the result of ADD.
+/// The kernel objects that depend on a container's IP addresses, such as routes, together with the result of ADD.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Join {
     /// Objects that the endpoints share, for example gateway addresses.
@@ -151,7 +152,8 @@ pub enum Isolation {
 pub enum Need {
     /// The host must be able to use this firewall backend.
     Firewall(Backend),
-    /// The kernel must have all these features. Features that the driver's described links require need not be listed.
+    /// The kernel must have all these features. The link kinds that the driver creates need not be listed, because
+    /// STATUS checks them anyway.
     KernelFeatures(Vec<KernelFeature>),
     /// A need that only some containers have, for example containers with bandwidth limits. If it is unmet, STATUS
     /// reports code 51 (limited connectivity) instead of 50 (ADD would fail).
@@ -204,7 +206,7 @@ pub trait Driver: Sized {
         None
     }
 
-    /// Describes what the network has on this host.
+    /// Describes the kernel objects that the network's containers share on this host, such as a bridge.
     fn network(&self) -> Network {
         Network::default()
     }
@@ -215,14 +217,15 @@ pub trait Driver: Sized {
         Endpoint::default()
     }
 
-    /// Describes what the endpoint `owner` needs for its addresses, and the result of ADD. `lease` is the result of the
-    /// IPAM plugin, empty if there is none. `sandbox` is `CNI_NETNS`.
+    /// Describes the kernel objects that depend on the IP addresses of the attachment `owner`, and the result of ADD.
+    ///
+    /// `lease` is the IPAM plugin's result, or empty without such a plugin. `sandbox` is `CNI_NETNS`.
     ///
     /// # Errors
     /// When the lease cannot be used, for example if it has no address.
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error>;
 
-    /// Returns what ADD needs from the host besides the described objects. STATUS checks it.
+    /// Returns ADD's additional requirements on the host, such as a firewall backend. STATUS checks them.
     fn needs(&self) -> Vec<Need> {
         Vec::new()
     }

@@ -1,4 +1,5 @@
-//! What plugins describe: networks, endpoints and their resources, and what a plugin may read from the host.
+//! The types with which a plugin reads the host's state, and describes the links, routes and firewall rules that it
+//! needs. The crate `lifecycle` creates the described objects.
 
 pub(crate) mod chained;
 pub(crate) mod driver;

@@ -49,7 +49,8 @@ impl Parent {
         Some(LinkSpec { up: true, parent, ..LinkSpec::new(&self.name, LinkKind::Vlan { id }) })
     }
 
-    /// Returns the parent as a shared resource of its network. `mtu` is the MTU of the endpoints' links.
+    /// Describes the parent interface as an object that all containers of the network share. `mtu` is the MTU of the
+    /// containers' links.
     #[must_use]
     pub fn resource(&self, mtu: Option<u32>) -> SharedResource {
         SharedResource::Parent { netns: self.netns, name: self.name.clone(), mtu, created_as: self.as_vlan() }

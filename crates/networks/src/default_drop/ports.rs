@@ -22,10 +22,11 @@ use crate::cluster::agent;
 
 /// The maximum number of ports that a message lists.
 const PORTS_IN_TEXT: usize = 20;
-/// Stands for the container port of a container on another host, if `overlay-agent` does not report that port.
+/// A placeholder for an unknown container port: the container runs on another host, and `overlay-agent` has not
+/// reported the port.
 const UNKNOWN_PORT: u16 = 0;
 
-/// A chain of another program that drops forwarded packets by default.
+/// Another program's firewall chain whose policy or catch-all rule drops forwarded packets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct DefaultDropChain {
     /// The names of the chain and its table, for messages.
@@ -33,8 +34,8 @@ pub struct DefaultDropChain {
     /// Whether ufw manages this chain: the chain is iptables' `FORWARD`, and ufw is active.
     #[serde(rename = "ufw")]
     pub has_ufw: bool,
-    /// The published ports for which cnm overrides the chain's default drop. An explicit rule in the chain can still
-    /// refuse a packet. Each port is serialised like `8080/tcp`.
+    /// The published ports that cnm accepts before the chain's policy or catch-all rule can drop them. The chain's
+    /// other rules can still refuse a packet. Each port is serialised like `8080/tcp`.
     #[serde(serialize_with = "serialize_ports")]
     pub open: Vec<Redirection>,
     /// The published ports for which cnm adds no accept rule. They are reachable only if the chain's own rules allow
@@ -47,10 +48,10 @@ pub struct DefaultDropChain {
     closable: Vec<Redirection>,
 }
 
-/// Returns the other programs' chains that drop forwarded packets by default, each with its open and closed ports. A
-/// published port is open if cnm has added an accept rule for it.
+/// Returns other programs' chains whose policy or catch-all rule drops forwarded packets. Each chain lists the
+/// published ports for which cnm has added an accept rule (`open`), and the rest (`closed`).
 ///
-/// Omits firewalld's chains, and the chains to which cnm adds no rules.
+/// Omits firewalld's chains, the tables in the setting `forbiddenTables`, and the kill switches of VPNs.
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.
@@ -115,8 +116,8 @@ pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirec
     Ok(ports)
 }
 
-/// Maps each ingress port, as (IP protocol number, host port), to its container port. The map is empty if
-/// `overlay-agent` does not answer.
+/// Maps (IP protocol number, host port) to the container port, for the ports that all hosts of an overlay publish. The
+/// map is empty if `overlay-agent` does not answer.
 fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
     let Ok(status) = agent::ask::<Status>(&Request::Status {}) else { return BTreeMap::new() };
     let endpoints = status.networks.iter().flat_map(|network| &network.endpoints);

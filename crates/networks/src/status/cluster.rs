@@ -15,12 +15,12 @@ use crate::cluster::definitions;
 pub(super) enum Coverage {
     /// All problems.
     WholeHost,
-    /// The problems that can affect the examined networks.
+    /// Only the problems that can affect the networks that `cnm status` examines.
     OnlyNetworks,
 }
 
-/// Adds the agent's problems, and the unreachable hosts, for the overlays among `networks`. The agent's `status`
-/// identifies each overlay by its VNI. A problem without a VNI is not specific to one overlay.
+/// Adds the problems and unreachable hosts that `overlay-agent` reports in `status` to `findings`. Each problem is
+/// labelled with the overlay in `networks` that it concerns, if any.
 pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[NetworkConfig], coverage: Coverage) {
     let overlays: Vec<(Vni, &String)> =
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
@@ -31,9 +31,9 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // A host is `alive` while its agent's heartbeats arrive. It has a tunnel address in each of its overlays, and
-    // `idle_networks` lists the overlays in which it had no container. An unreachable host is an error only if it had
-    // containers in one of `networks`.
+    // Report each host whose heartbeats have stopped. It is an error if the host had containers in one of `networks`,
+    // and a warning otherwise. `tunnel_addresses` has an entry for each overlay that the host has joined.
+    // `idle_networks` lists the overlays in which the host had no container.
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));
@@ -45,8 +45,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // Record which paths were tested. `host.ports` holds the results of the test packets to a host's UDP ports, and is
-    // empty if the host was not tested.
+    // Tell the user whether test packets were sent to the other hosts' VXLAN ports. `host.ports` holds the results, and
+    // is empty for an untested host.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
         findings.note("the paths to other hosts", Ok(()));
     }

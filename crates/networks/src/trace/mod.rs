@@ -41,7 +41,8 @@ pub struct TraceOptions {
 
 /// Traces a connection. `of_engines` lists Docker's running containers, which may have no saved CNI result.
 ///
-/// Also returns how to continue the trace, if the probe has left for another host of the cluster without success.
+/// If the test packet has left for another host of the cluster and the connection has failed, also returns the
+/// `cnm trace` command to run on that host.
 ///
 /// # Errors
 /// If the client or the server does not exist, or the kernel cannot trace. A connection that fails is no error.
@@ -149,7 +150,8 @@ impl Ends<'_> {
         }
     }
 
-    /// Returns the addresses by which a client would reach this host, the nearest first.
+    /// Returns this host's addresses that the client `source` could connect to. Addresses on the interface that faces
+    /// the client come first.
     fn host_addresses_for(&self, source: &Source) -> Vec<IpAddr> {
         match source {
             Source::Host(None) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],

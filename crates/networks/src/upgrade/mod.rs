@@ -158,10 +158,10 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
-            // A network with its own `"acceptPublishedPorts": true` must not lose ufw's limit to certain clients. cnm
-            // 0.3.0 has preserved that limit with RETURN rules, which skip cnm's accept rules for the limited ports.
-            // The upgrade later repairs all plugins: `bridge` would then delete the RETURN rules, and `firewall` would
-            // open all ports. So repair these networks first. That records their setting, which prevents the deletion.
+            // If ufw allows a port only from certain clients, cnm 0.3.0 exempts the port from its accept rules with a
+            // RETURN rule. A later step of the upgrade would delete these RETURN rules. A network with its own
+            // `"acceptPublishedPorts": true` would then open the port to everyone. So repair such networks first: the
+            // repair records their setting, and the later step then keeps the RETURN rules.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -191,9 +191,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
     }
-    // If ufw limits the same port number to certain clients for another container, advise a rule with a destination
-    // address. A rule `to any` would open that other container to all clients, too. Skip the ports that a ufw command
-    // cannot express: SCTP ports, and unknown container ports (`target.1` is 0).
+    // Select the ports whose advised ufw rule must name the container's address. If ufw allows port 80 of another
+    // container only from certain clients, then `allow to any port 80` would lift that restriction. Skip the ports that
+    // a ufw command cannot express: SCTP ports, and unknown container ports (`target.1` is 0).
     let is_on_a_list = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.1 != 0
@@ -202,8 +202,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
                 .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
     for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
-        // A connection to a container on another host is DNATed to a stand-in address in `range`, and ufw sees that
-        // address. For such a port, allow the whole range.
+        // If the port's container runs on another host, ufw does not see the container's address. It sees a placeholder
+        // address from `range` (240.0.0.0/4 for IPv4), so the rule must allow that whole range.
         let range = ingress_addresses(Family::of(address));
         let to = if range.contains(&address) { range.to_string() } else { address.to_string() };
         text += &format!("  ufw route allow to {to} port {port} proto {protocol}\n");
@@ -211,7 +211,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     text += &ufw_commands(&ports);
 
     for network in networks.iter().filter(|network| is_unprotected(network) && setting_of(network).is_none()) {
-        // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the allow-list protects.
+        // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the administrator has limited to
+        // certain clients.
         text += &format!(
             "network {} is nat-unprotected, and its addresses are closed now. To open a port of a container:\n  \
              ufw route allow to ADDRESS port PORT proto tcp\n",

@@ -56,7 +56,8 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
     let mut watcher = Watcher::new(runtime, network);
     loop {
         let timeout = watcher.next_round().saturating_duration_since(Instant::now());
-        // Wake up at least every `UPGRADE_INTERVAL` (a second): polled events and a new binary do not end the wait.
+        // Only netlink notifications end this wait. Limit it to `UPGRADE_INTERVAL` (a second), so that the loop also
+        // notices changed files, killed daemons and an upgraded `cnm` binary.
         let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
             Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
                 .with_details("systemd restarts cnm-repair.service; without it, start `cnm repair --watch` again")
@@ -148,8 +149,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Log "is watching" only after the initial check of all containers. The line then separates the repairs of
-        // earlier damage, whose cause is unknown, from the repairs that are logged with the event that caused them.
+        // Log "is watching" only after the initial check of all containers. Repairs above this line in the log then
+        // concern damage from before the watcher started.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));
@@ -169,11 +170,11 @@ impl<'a> Watcher<'a> {
         suspicion
     }
 
-    /// Checks and repairs the suspected containers, and reports the outcome to the schedule.
+    /// Checks and repairs the containers that may be broken according to `suspicion`, and schedules the next check.
     fn check_and_repair(&mut self, mut suspicion: Suspicion, start: Instant) {
-        // Shortly after damage, newly connected containers are checked too, because their ADD may have been running at
-        // the time. Polling may report their saved results late, so look for new results without waiting for that
-        // event.
+        // If rules or links were deleted recently, also check newly connected containers: their ADD may have been
+        // running during the deletion. Look for their saved CNI results at once, because the thread that polls these
+        // files may report them late.
         suspicion.has_new_results = self.checks_new_results;
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };
@@ -182,8 +183,8 @@ impl<'a> Watcher<'a> {
             Err(error) => {
                 self.schedule.end_round(start, Instant::now(), RoundOutcome::NothingRepaired);
                 log::error(format!("{error}; trying again in {SAMPLE_INTERVAL:?}"));
-                // The error concerns all containers. Drop the retries of single containers, and schedule one check of
-                // all containers instead.
+                // The whole pass has failed, not one container's repair. Replace the pending retries of single
+                // containers with one check of all containers.
                 self.failures = Failures::default();
                 self.schedule.next_full_check = start + SAMPLE_INTERVAL;
             }

@@ -22,7 +22,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
     let ranges = pod_cidrs.iter().map(|pod_cidr| Ok([range(node, settings, *pod_cidr)?]));
     let ranges = ranges.collect::<anyhow::Result<Vec<_>>>()?;
 
-    // With `podNetwork`, the overlay stays on a node without pods, and bridged frames pass kube-proxy's rules.
+    // `podNetwork` keeps the overlay's links on a node without pods, and makes kube-proxy's rules see bridged packets.
     let mut overlay = json!({
         "type": "vxlan-overlay",
         "vni": 244,

@@ -22,8 +22,10 @@ use super::saved_mtu::with_mtu;
 /// The pods of this node.
 #[derive(Default)]
 pub(crate) struct Pods {
-    /// The attachments whose sandbox was missing at the previous call of `visit`. Their addresses are freed only if the
-    /// next call finds them again, because the runtime may be about to call DEL itself.
+    /// The attachments whose network namespace was missing at the previous call of `visit`.
+    ///
+    /// The runtime may be about to call DEL for them. So their addresses are freed only if that has not happened by
+    /// the next call of `visit`.
     unused: Vec<Attachment>,
     /// The addresses of the pods that were running at the last call of `visit`.
     pub(crate) running: Vec<PodAddress>,

@@ -27,8 +27,8 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
-    // Running pods show best whether the file delegates to cnm. If none has started with this file yet, search its text
-    // for the name of cnm's network or of cnm's file: Multus may use either.
+    // Find out whether `file` delegates to cnm. The best evidence is the pods that were started with it. If there are
+    // none, search the file for cnm's network name or file name: Multus may refer to either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
     if !have_pods_got_cnm(&file, content["name"].as_str().unwrap_or_default())?.unwrap_or(mentions_cnm) {
@@ -60,8 +60,8 @@ fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>>
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
 
-    // The loop recognises cnm's pods by their veth's name. That fails if another project's `ptp` binary has chosen the
-    // name, so also look in the CNI results that Multus has cached for cnm's network.
+    // A pod is in cnm's network if the host has a veth with the name that cnm derives for that pod. Another project's
+    // `ptp` binary names the veth differently, so also look for the pod in the network's cached CNI results.
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
     let mut answer = None;
     for pod in cache.read_network(network).unwrap_or_default().attachments {

@@ -70,22 +70,22 @@ struct SampleAdd<'a> {
 }
 
 impl SampleAdd<'_> {
-    /// Checks the description against the host, and calls the IPAM plugin's STATUS.
+    /// Checks that ADD could create its links and addresses on this host, and calls the IPAM plugin's STATUS.
     fn check(&self, kernel: &mut dyn Kernel, ipam: Option<&dyn Ipam>, problems: Problems) -> Result<(), Error> {
         report(problems, check_links(kernel, self.network, self.endpoint.link.as_ref(), problems))?;
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
         self.check_bridges(session).map_err(not_available)?;
 
-        // Call the IPAM plugin before `sample_lease` reads its address ranges, so that the plugin reports an invalid
-        // range as an invalid configuration.
+        // Call the IPAM plugin's STATUS first. If an address range is invalid, the user then gets that plugin's
+        // "invalid configuration" error instead of a later failure.
         ipam.map_or(Ok(()), Ipam::status)?;
         let lease = sample_lease(self.request, self.ipam_conf);
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(not_available(error)),
-            // Ignore any other error, because the real ADD may get other addresses than the sample and succeed:
-            // - If the addresses cannot be predicted, the sample is empty, which `join` refuses.
+            // Ignore other errors. `lease` is only a guess at the IPAM result, so a real ADD may still succeed:
+            // - If the addresses cannot be predicted, `lease` is empty, which `join` refuses.
             // - A runtime may pass more address ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
@@ -163,8 +163,10 @@ fn limited(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
 
-/// Checks a network's addresses for conflicts with other links of the host. If the network's link already has the
-/// address, a conflict only limits connectivity, because ADD does not check that address again.
+/// Checks whether a network's addresses on the host, such as its gateway address, conflict with other links.
+///
+/// ADD checks an address only when it assigns it. So a conflict gives code 50 (ADD would fail) if the address is not
+/// yet assigned, and code 51 (limited connectivity) otherwise.
 fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
     let mut outcome = Ok(());
     for resource in resources {
@@ -217,10 +219,10 @@ fn check_links(
     check_kernel_features(kernel, features)?;
 
     for resource in &network.resources {
-        // STATUS is called without a sandbox, so parents in a sandbox cannot be checked.
+        // Check only parent interfaces on the host: STATUS gets no container namespace in which to look for others.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
-            // A passthru macvlan network is full with one container. Skip the check for conflicts on the parent if a
-            // runtime asks, because it would treat a full network as broken.
+            // A passthru macvlan needs its parent for itself, so one container fills the network. Report an occupied
+            // parent only to `cnm status` (`Problems::All`). A runtime would treat the full network as broken.
             let is_passthru =
                 |link: &LinkSpec| matches!(link.kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));

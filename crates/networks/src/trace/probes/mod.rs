@@ -25,9 +25,9 @@ use crate::properties::is_internal;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ports {
     None,
-    /// The ports of the given networks' containers on this host.
+    /// Only the ports that this host's containers publish in the networks that are being checked.
     OfNetworks,
-    /// All published ports, including the ingress ports whose containers are on other hosts.
+    /// All published ports, including the ports that this host forwards to containers on other hosts (routing mesh).
     All,
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum Ports {
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Probes {
-    /// One connection from each network and family to the outside.
+    /// The results of the test connections to the outside: one for each network and address family.
     pub outbound: Vec<ProbedConnection>,
     /// One connection from outside to each probed port. On a host with many published ports, only some are probed.
     pub ports: Vec<ProbedConnection>,
@@ -65,7 +65,8 @@ pub struct ProbedConnection {
     pub cause: Option<Cause>,
 }
 
-/// Probes the `networks` and their published ports. If the host cannot be traced, the result says why.
+/// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
+/// possible, the result's `not_probed` says why.
 pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: Ports) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
@@ -87,7 +88,8 @@ pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports:
 
 struct Prober<'a> {
     host: &'a Namespace,
-    /// Sends and traces the test packets. It is created on first use, so that a host without containers is not changed.
+    /// Sends and traces the test packets. Tracing adds temporary nftables chains, so this is `None` until the first
+    /// packet must be sent.
     sender: Option<HostProbes<'a>>,
     attachments: &'a [Attachment],
     results: &'a mut Probes,

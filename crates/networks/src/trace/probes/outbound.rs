@@ -48,8 +48,8 @@ impl Prober<'_> {
         Ok(())
     }
 
-    /// Probes `clients` of one address family. Records the first connection that is not dropped. If all are dropped, it
-    /// records the first of them.
+    /// Sends test packets from the containers `clients` to the outside, until one is not dropped, and records that
+    /// result. If all packets are dropped, records the first packet's result.
     fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
         let Some((_, first_client)) = clients.first() else { return Ok(()) };
         let mut first_closed = None;
@@ -66,8 +66,8 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_closed {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // If the container or the host has no default route, the network may not be meant to reach the outside.
-            // Such a network counts as cut off only if a chain's policy or catch-all rule has dropped the probe.
+            // If the container or the host has no default route, the network may be isolated on purpose. Then report it
+            // only if a firewall chain's policy or catch-all rule has dropped the test packet (`is_by_default`).
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
