@@ -35,6 +35,9 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The agent advertises for 1.5 seconds that its host leaves. A host whose last heartbeat is older than this limit may
+/// have missed that message.
+const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const TOKEN_SEEDS: usize = 3;
 
@@ -227,7 +230,7 @@ pub fn token() -> Result<Token, Error> {
 pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     let listener = Listener::at(Path::new(OVERLAY_AGENT_SOCKET));
     let removed = match listener {
-        Listener::Running(_) => Some(agent::require(&Request::Leave {})?),
+        Listener::Running(_) => Some(announce_leaving(runtime)?),
         _ if Path::new(CONFIG_FILE).exists() => check_no_containers(runtime).map(|()| None)?,
         _ => return Err(Error::config("this host is in no cluster, so there is nothing to leave")),
     };
@@ -249,6 +252,20 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
         }
     }
     file::remove(Path::new(CONFIG_FILE)).map_err(|error| Error::io("delete", CONFIG_FILE, error))?;
+    Ok(removed)
+}
+
+/// Lets the agent advertise that this host leaves. Warns if the agent reaches none of the other hosts.
+fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
+    let removed: Removed = agent::require(&Request::Leave {})?;
+    let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
+    let is_reached = hosts.iter().any(|host| !host.down && host.silence_seconds < MAX_SILENCE_SECONDS);
+    if !is_reached && !hosts.is_empty() {
+        let name = &removed.host;
+        runtime.warn(format!(
+            "no other host has answered; if they still list this host, run there: cnm cluster rm {name}"
+        ));
+    }
     Ok(removed)
 }
 

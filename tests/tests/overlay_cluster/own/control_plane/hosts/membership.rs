@@ -135,3 +135,12 @@ fn a_host_that_returns_at_another_address_uses_its_host_subnet_only_with_its_age
     second.cnm("connect shop web");
     second.cnm("disconnect shop web");
 }
+
+#[test]
+fn leave_warns_if_no_other_host_is_notified() {
+    let (mut first, second, _lan) = two_members();
+    first.kill_agent();
+    second.wait_for("h1", "alive", false);
+    let left = second.try_cnm("cluster leave");
+    assert!(left.status.success() && left.error_text().contains("cnm cluster rm h2"), "{}", left.error_text());
+}
