@@ -25,7 +25,10 @@ fn run(offset: u64) {
     (0..STEPS).for_each(|_| steps::perform_any(&mut world, &mut random));
     steps::end_faults(&mut world);
 
-    checks::settle("definitions", || checks::definitions(&world));
+    checks::settle("definitions", || {
+        steps::remove_unnoticed_leavers(&world);
+        checks::definitions(&world)
+    });
     steps::correct_definitions(&mut world);
     steps::correct_requested_addresses(&mut world);
     steps::start_last_containers(&mut world);

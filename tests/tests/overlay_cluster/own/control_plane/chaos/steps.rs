@@ -98,10 +98,15 @@ fn perform(world: &mut World, step: Step, random: &mut Random) {
     eprintln!("{step:?} on {}, {}, {number}", world.machines[host].name, network.name);
 
     break_or_mend(world, step, host, number);
-    let World { machines, removed, started, .. } = world;
+    let World { machines, removed, started, lan } = world;
     let is_any_missing =
         machines.iter().flat_map(|machine| &machine.system).filter(|one| one.is_member()).count() < machines.len();
-    machines[host].was_outside |= matches!(step, Step::Leave | Step::JoinWithContainer);
+    if matches!(step, Step::Leave | Step::JoinWithContainer) && !is_any_missing {
+        let is_any_frozen = machines.iter().flat_map(|machine| &machine.system).any(|system| system.is_frozen);
+        machines[host].has_left_during_fault |=
+            is_any_frozen || lan.run("nft list set bridge lan cut").contains("elements");
+        machines[host].was_outside = true;
+    }
     if let Some(system) = machines[host].system.as_mut().filter(|system| system.is_member()) {
         *started += 1;
         match step {
@@ -299,6 +304,14 @@ pub(super) fn end_faults(world: &mut World) {
     for step in [Step::Heal, Step::Thaw, Step::SwitchOn, Step::Join] {
         break_or_mend(world, step, 0, 0);
         world.restart_daemons();
+    }
+}
+
+/// Follows the advice of `cnm cluster leave`: removes the former identity of each host that could not say goodbye.
+pub(super) fn remove_unnoticed_leavers(world: &World) {
+    for leaver in world.machines.iter().filter(|machine| machine.has_left_during_fault) {
+        // The command is refused if only the running host has that name.
+        world.systems().for_each(|(_, system)| drop(system.try_cnm(&format!("cluster rm {}", leaver.name))));
     }
 }
 

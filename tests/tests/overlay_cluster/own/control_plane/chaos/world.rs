@@ -61,6 +61,8 @@ pub(super) struct Machine {
     pub(super) has_moved: bool,
     /// Whether the machine has ever left the cluster, or was removed from it.
     pub(super) was_outside: bool,
+    /// Whether the machine has left the cluster while a fault could keep the other hosts from noticing.
+    pub(super) has_left_during_fault: bool,
     /// The running system. `None` while the machine is switched off.
     pub(super) system: Option<System>,
     /// An archive of the machine's files while it is switched off.
@@ -113,6 +115,7 @@ impl World {
                 last: number,
                 has_moved: false,
                 was_outside: false,
+                has_left_during_fault: false,
                 system: None,
                 disk: Vec::new(),
             };
