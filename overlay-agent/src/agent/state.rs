@@ -196,17 +196,17 @@ impl StateDirectory {
 
     /// Saves the hosts, networks and seeds of the cluster, if they have changed.
     pub(crate) fn save_cluster(&mut self, cluster: &Cluster) {
-        let hosts = cluster.members().hosts_to_save();
+        let PersistentState { hosts, catalog, proven_seeds, .. } = cluster.persistent_state();
         if hosts != self.hosts {
             self.hosts = hosts;
             self.save(StateFile::Hosts);
         }
-        if *cluster.catalog() != self.catalog {
-            self.catalog = cluster.catalog().clone();
+        if catalog != self.catalog {
+            self.catalog = catalog;
             self.save(StateFile::Networks);
         }
-        if *cluster.members().proven_seeds() != self.proven_seeds {
-            self.proven_seeds.clone_from(cluster.members().proven_seeds());
+        if proven_seeds != self.proven_seeds {
+            self.proven_seeds = proven_seeds;
             self.save(StateFile::Seeds);
         }
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use agent_protocol::{OverlayDefinition, Vni};
 
 use super::Cluster;
-use super::catalog::{Catalog, Edit, Entry, Removal};
+use super::catalog::{Edit, Entry, Removal};
 use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
@@ -95,11 +95,6 @@ impl Cluster {
                 self.edit_catalog(Edit::Join(current));
             }
         }
-    }
-
-    /// Returns the catalog, which is saved for a restart of the agent.
-    pub(crate) const fn catalog(&self) -> &Catalog {
-        &self.members.catalog
     }
 
     fn edit_catalog(&mut self, edit: Edit) {

@@ -204,12 +204,6 @@ impl Members {
         }
     }
 
-    /// Returns the seeds that have belonged to the cluster. They are saved, so that the agent still knows them after a
-    /// restart.
-    pub(crate) const fn proven_seeds(&self) -> &BTreeSet<SocketAddr> {
-        &self.proven_seeds
-    }
-
     /// Merges the live hosts' lists of networks (catalogs) into this host's catalog. To avoid duplicates, this host
     /// advertises only the entries that no live host with a lower id advertises. Returns whether those entries have
     /// changed.
@@ -315,11 +309,6 @@ impl Members {
             let is_listed = !self.is_starting() && (is_recent || !host.subnets().is_empty());
             is_listed && !self.others().any(|member| member.address == host.address)
         })
-    }
-
-    /// Returns the known hosts in the form in which they are saved for a restart of the agent.
-    pub(crate) fn hosts_to_save(&self) -> Vec<KnownHost> {
-        self.known.to_saved()
     }
 
     /// Returns the VXLAN tunnel address (VTEP) for a network whose configuration sets none: normally the agent's own

@@ -119,6 +119,14 @@ impl Cluster {
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })
     }
 
+    /// Returns what the next agent process needs for its start.
+    pub(crate) fn persistent_state(&self) -> PersistentState {
+        let Members { id, known, catalog, proven_seeds, .. } = &self.members;
+        let claims = self.claims.networks.clone();
+        let hosts = known.to_saved();
+        PersistentState { id: *id, claims, hosts, catalog: catalog.clone(), proven_seeds: proven_seeds.clone() }
+    }
+
     /// Waits until hosts, endpoints or problems have changed, and returns the changes. Cancel safe.
     pub async fn changed(&mut self) -> Changes {
         loop {
@@ -228,19 +236,15 @@ impl Cluster {
                     "network {network}: {subnet} belongs to another host, too; new containers get addresses of {new}"
                 );
             }
-            self.schedule.request_write();
-            self.view.changes = Changes::All;
+            self.advertise_claims();
         }
     }
 
     /// Sends this host's networks, claims and endpoints to the other hosts.
     async fn write(&mut self) {
-        let this = &mut self.members.this;
         let networks = self.subscriptions.records(&self.claims);
-        let claims = self.claims.advertised();
-        self.view.is_outdated |= this.networks != networks || this.claims != claims;
-        this.networks = networks;
-        this.claims = claims;
+        self.view.is_outdated |= self.members.this.networks != networks;
+        self.members.this.networks = networks;
 
         self.members.write().await;
         self.claims.mark_announced(Instant::now());
@@ -320,7 +324,7 @@ impl Cluster {
         let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
         if self.claims.claim(check, &usage, &self.members.competition()) == Ok(true) {
-            self.schedule.request_write();
+            self.advertise_claims();
         }
     }
 
@@ -344,9 +348,8 @@ impl Cluster {
 
     /// Releases the address ranges that this host has reserved in a network, after the network was removed here.
     pub fn release(&mut self, vni: Vni) {
-        if self.claims.release(vni) {
-            self.advertise_claims();
-        }
+        self.claims.networks.remove(&vni);
+        self.advertise_claims();
     }
 
     /// Forgets a host that is down, and its endpoints. The host's next heartbeat restores both.

@@ -84,7 +84,7 @@ impl Cluster {
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {
-            self.schedule.request_write();
+            self.advertise_claims();
         }
     }
 }

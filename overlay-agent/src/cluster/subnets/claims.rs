@@ -228,15 +228,10 @@ impl Claims {
             has_expired = true;
             own_claim.claim.subnets.clear();
             own_claim.used = unix_time;
-            // A host has a created network until `network rm`, so keep advertising its definition.
+            // Keep advertising the definition of a network from `network create`: it exists until `network rm`.
             own_claim.claim.network.is_from_command()
         });
         has_expired
-    }
-
-    /// Releases this host's claim in a network. Returns whether there was a claim.
-    pub(in crate::cluster) fn release(&mut self, vni: Vni) -> bool {
-        self.networks.remove(&vni).is_some()
     }
 
     /// Moves the start time of this host's older subnet reservations forward to `unix_time`. The earlier reservation

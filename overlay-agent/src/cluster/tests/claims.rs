@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, OverlayDefinition};
+use agent_protocol::{Check, HostSubnets};
 use ipnet::IpNet;
 
 use super::SECOND;
-use super::lab::{KEY, Lab, definition, mac, new_state, saved_state};
+use super::lab::{KEY, Lab, definition, mac, new_state};
 use crate::cluster::Admission;
 use crate::networks::Endpoint;
 
@@ -177,7 +177,7 @@ async fn the_subnet_of_an_unreachable_host_is_free_after_30_days_also_for_hosts_
     lab.run(SECOND * 2).await;
     let subnet = lab.subnets(2).await.unwrap().subnets;
     lab.run(SECOND).await;
-    let mut returned = saved_state(lab.agent(2));
+    let mut returned = lab.agent(2).persistent_state();
     lab.hosts[2].agent = None;
     // Longer than chitchat remembers the host.
     lab.run(SECOND * 60).await;
@@ -256,31 +256,6 @@ async fn all_subnets_can_be_taken() {
         let answer = lab.ask(host, &check).await;
         assert_eq!(answer.is_ok(), host < 2, "{answer:?}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_network_is_found_on_hosts_on_which_it_was_not_created() {
-    let mut lab = Lab::new(3).await;
-    lab.run(SECOND * 2).await;
-    let network = OverlayDefinition {
-        name: "shop".into(),
-        vni: 9,
-        port: 4790,
-        mtu: Some(1400),
-        subnets: ["10.7.0.0/16".parse().unwrap()].into(),
-        host_prefixes: [("10.7.0.0/16".parse().unwrap(), 26)].into(),
-        encrypted: true,
-        ingress: true,
-        creator: Some(agent_protocol::Creator::Docker),
-        ..OverlayDefinition::default()
-    };
-    lab.agent(0).define_network(network.clone());
-    lab.run(SECOND).await;
-    assert_eq!(lab.agent(2).find_network("shop"), Some(network));
-    assert_eq!(lab.agent(2).find_network("other"), None);
-    lab.create(1, 7, 0..2).await;
-    lab.run(SECOND).await;
-    assert_eq!(lab.agent(2).find_network("network7").unwrap().vni, 7);
 }
 
 #[tokio::test(start_paused = true)]

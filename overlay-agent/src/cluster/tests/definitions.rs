@@ -83,6 +83,7 @@ async fn a_host_without_addresses_in_the_network_is_accepted_with_any_subnet() {
 async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     let mut lab = three_hosts().await;
     let agent = lab.agent(3);
+    assert_eq!(agent.find_network("network7").unwrap().vni, 7);
     let own: IpAddr = "192.0.2.4".parse().unwrap();
     let part: IpNet = "10.3.0.0/16".parse().unwrap();
     let mut check = async |vni, definition: &LinkSettings, part: IpNet, local| {

@@ -66,7 +66,7 @@ impl Lab {
         let config = Config::parse(&text).unwrap();
         let host = &mut self.hosts[host];
         if let Some(agent) = host.agent.take() {
-            host.state = saved_state(&agent);
+            host.state = agent.persistent_state();
         }
         let interface = self.lan.interface(host.address);
         host.agent =
@@ -177,17 +177,6 @@ impl Lab {
 /// Returns the state of a host whose agent was never started.
 pub(super) fn new_state() -> PersistentState {
     PersistentState { id: rand::random(), ..PersistentState::default() }
-}
-
-/// Returns what an agent leaves to its next process.
-pub(super) fn saved_state(agent: &Cluster) -> PersistentState {
-    PersistentState {
-        id: agent.members.id,
-        claims: agent.claims().clone(),
-        hosts: agent.members.hosts_to_save(),
-        catalog: agent.catalog().clone(),
-        proven_seeds: agent.members.proven_seeds.clone(),
-    }
 }
 
 pub(super) fn address(host: u16) -> SocketAddr {
