@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_protocol::OverlayDefinition;
 use serde::{Deserialize, Serialize};
 
+use super::known_hosts::KnownHosts;
 use super::records::CLAIM_LIFETIME;
 use crate::clock::unix_time;
 use crate::host::HostId;
@@ -64,19 +65,21 @@ impl Entry {
     /// Whether this entry is a removal that also applies to `network` on `host`, although that host has not removed it.
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed)), removal: Some(removal), .. } = self else { return false };
-        let is_exempt = host.is_some_and(|id| removal.exempt.contains(&id)) && unix_time() < removed + CLAIM_LIFETIME;
+        // COMPAT(0.3.0): that version reports no `created`, and cannot undo this entry, so its exemption does not end.
+        let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
+        let is_exempt = is_in_time && host.is_some_and(|id| removal.exempt.contains(&id));
         network.is_from_command() && network.created.unwrap_or_default() < *removed && !is_exempt
     }
 }
 
 impl Catalog {
-    /// Changes the entry of a network. `other_hosts` is the number of other hosts that this host knows.
-    pub(super) fn write(&mut self, edit: Edit, other_hosts: usize) {
+    /// Changes the entry of a network. `known` lists the other hosts of the cluster.
+    pub(super) fn write(&mut self, edit: Edit, known: &KnownHosts) {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.0.entry(network.name.clone()).or_default();
         entry.written = Some(Reverse(unix_time()));
         entry.revision = match edit {
-            _ if entry.revision == 0 && other_hosts == 0 => 0,
+            _ if known.iter().next().is_none() && (entry.revision == 0 || known.were_all_expired) => 0,
             Edit::Remove(_) => entry.revision.saturating_add(1),
             Edit::Join(_) => entry.revision.saturating_add(2),
             // The step is larger than the joins of all hosts together. The time decides between two replacements.
@@ -100,8 +103,18 @@ impl Catalog {
     /// Copies the winning entries of other hosts, and forgets the oldest removals if there are too many.
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
-            if self.0.get(name).is_none_or(|own_entry| own_entry < entry) {
-                self.0.insert(name.clone(), entry.clone());
+            let own_entry = self.0.entry(name.clone()).or_default();
+            // COMPAT(0.3.0): that version gives the highest revision to a network that its host had before it joined.
+            // Such a network has no `version`. Keep the cluster's definition, which wins if the revisions are equal.
+            let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
+            if entry.written.is_none()
+                && is_unversioned
+                && own_entry.revision > 0
+                && own_entry.authoritative().is_some()
+            {
+                own_entry.revision = own_entry.revision.max(entry.revision);
+            } else if *own_entry < *entry {
+                own_entry.clone_from(entry);
             }
         }
 

@@ -3,6 +3,7 @@
 //! A definition consists of an overlay's subnets and the options that must be the same on all hosts. A host advertises
 //! its own copy of a definition in its claim, the record that reserves its address ranges.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use agent_protocol::{OverlayDefinition, Vni};
@@ -12,6 +13,10 @@ use super::catalog::{Edit, Entry, Removal};
 use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
+
+/// How often the hosts that have a network raise the revision of its entry, in seconds. The entry then wins over a
+/// removal on a host that was out of contact for longer, and so could not know who has the network.
+const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
     /// Advertises a network that was created on this host. A definition without a version was created while the agent
@@ -89,8 +94,10 @@ impl Cluster {
             let is_listed = entry.network.is_some_and(|listed| {
                 listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
             });
-            // Also rewrite an entry of 0.3.0, and an entry from the time when this host was alone.
-            let is_settled = entry.written.is_some() && (entry.revision > 0 || is_alone);
+            // Also rewrite an entry of 0.3.0 (without `written`), and one from the time when this host was alone.
+            let is_settled = entry.written.is_some_and(|Reverse(written)| {
+                is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
+            });
             if is_holder && !(is_listed && is_settled) {
                 self.edit_catalog(Edit::Join(current));
             }
@@ -98,7 +105,7 @@ impl Cluster {
     }
 
     fn edit_catalog(&mut self, edit: Edit) {
-        self.members.catalog.write(edit, self.members.known.iter().count());
+        self.members.catalog.write(edit, &self.members.known);
         self.members.merge_catalogs();
         self.schedule.request_write();
     }

@@ -31,21 +31,33 @@ const ADVERTISED_REMOVALS: usize = 64;
 /// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
 /// down to another host.
 #[derive(Debug, Default)]
-pub(super) struct KnownHosts(pub(super) BTreeMap<(SocketAddr, Option<HostId>), KnownHost>);
+pub(super) struct KnownHosts {
+    pub(super) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
+    /// Whether all saved hosts had expired at the agent's start. Then it is this host that was away for 30 days.
+    pub(super) were_all_expired: bool,
+}
 
 impl KnownHosts {
+    pub(super) fn restore(saved: &[KnownHost]) -> Self {
+        let mut known = Self::default();
+        saved.iter().for_each(|host| known.insert(host.clone()));
+        known.expire();
+        known.were_all_expired = !saved.is_empty() && known.hosts.is_empty();
+        known
+    }
+
     pub(super) fn insert(&mut self, host: KnownHost) {
-        self.0.insert((host.address, host.id), host);
+        self.hosts.insert((host.address, host.id), host);
     }
 
     /// Returns the hosts that belong to the cluster.
     pub(super) fn iter(&self) -> impl Iterator<Item = &KnownHost> {
-        self.0.values().filter(|host| !host.is_removed)
+        self.hosts.values().filter(|host| !host.is_removed)
     }
 
     /// Returns the hosts that have left the cluster, or were removed.
     pub(super) fn removed(&self) -> impl Iterator<Item = &KnownHost> {
-        self.0.values().filter(|host| host.is_removed)
+        self.hosts.values().filter(|host| host.is_removed)
     }
 
     /// Marks a host as removed, which frees its host subnets.
@@ -59,7 +71,7 @@ impl KnownHosts {
     /// Returns the hosts for the state file. The last heartbeat of a live host is rounded down to the hour, so that the
     /// file does not change every second.
     pub(super) fn to_saved(&self) -> Vec<KnownHost> {
-        let mut hosts: Vec<KnownHost> = self.0.values().cloned().collect();
+        let mut hosts: Vec<KnownHost> = self.hosts.values().cloned().collect();
         for host in hosts.iter_mut().filter(|host| !host.is_removed && host.last_heartbeat + ABSENT_AFTER > unix_time())
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
@@ -70,18 +82,18 @@ impl KnownHosts {
     /// Forgets the hosts that have sent no heartbeat for 30 days, which frees their host subnets.
     pub(super) fn expire(&mut self) {
         let now = unix_time();
-        self.0.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME);
+        self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME);
     }
 
     /// Remembers a host that is alive, unless its tombstone still applies. A host that announces that it leaves gets a
     /// tombstone.
     pub(super) fn add_live(&mut self, member: &Member) {
         let Member { address, record, claims, .. } = member;
-        if self.0.get(&(*address, record.id)).is_some_and(|host| host.overrides(member)) {
+        if self.hosts.get(&(*address, record.id)).is_some_and(|host| host.overrides(member)) {
             return;
         }
-        if !self.0.contains_key(&(*address, record.id)) {
-            self.0.retain(|_, host| !host.is_replaced_by(*address, &record.name));
+        if !self.hosts.contains_key(&(*address, record.id)) {
+            self.hosts.retain(|_, host| !host.is_replaced_by(*address, &record.name));
         }
 
         let host = KnownHost {
@@ -101,11 +113,12 @@ impl KnownHosts {
     /// Stores the record of an unreachable host, which a third host has advertised. Does nothing if this host already
     /// has a record that is at least as new.
     pub(super) fn add_absent(&mut self, absent: &KnownHost) {
-        if self.0.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat) {
+        if self.hosts.get(&(absent.address, absent.id)).is_some_and(|host| host.last_heartbeat >= absent.last_heartbeat)
+        {
             return;
         }
         // The same machine may also be stored under another address or id, with a newer heartbeat.
-        let is_outdated = self.0.values().any(|host| {
+        let is_outdated = self.hosts.values().any(|host| {
             // The removal of a host does not apply to a new installation with the same address but another id.
             let is_replaced =
                 absent.is_replaced_by(host.address, &host.name) && (!host.is_removed || host.id == absent.id);
@@ -114,7 +127,7 @@ impl KnownHosts {
         });
         if !is_outdated {
             if absent.is_removed && absent.id.is_some() {
-                self.0.retain(|_, host| host.id != absent.id);
+                self.hosts.retain(|_, host| host.id != absent.id);
             }
             self.insert(absent.clone());
         }
@@ -146,14 +159,14 @@ impl KnownHosts {
 
     /// Whether a host has left the cluster, or was removed.
     pub(super) fn is_removed(&self, host: &Member) -> bool {
-        self.0.get(&(host.address, host.record.id)).is_some_and(|host| host.is_removed)
+        self.hosts.get(&(host.address, host.record.id)).is_some_and(|host| host.is_removed)
     }
 
     /// Forgets the previous addresses of this host, and of the `alive` hosts.
     pub(super) fn remove_previous_addresses(&mut self, own_id: HostId, alive: &[&Member]) {
         let keys: BTreeSet<_> = alive.iter().map(|host| (host.address, host.record.id)).collect();
         let ids: BTreeSet<HostId> = alive.iter().filter_map(|host| host.record.id).chain([own_id]).collect();
-        self.0.retain(|key, host| keys.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
+        self.hosts.retain(|key, host| keys.contains(key) || host.id.is_none_or(|id| !ids.contains(&id)));
     }
 }
 

@@ -105,15 +105,17 @@ impl Cluster {
         let mut claims = Claims::new(state.claims);
         // Free the host subnets that have expired while the agent was not running.
         claims.renew(|_| false, unix_time());
-        let mut known_hosts = KnownHosts::default();
-        state.hosts.into_iter().for_each(|host| known_hosts.insert(host));
-        known_hosts.expire();
+        let known_hosts = KnownHosts::restore(&state.hosts);
 
         let schedule = Schedule::new();
         let mut members =
             Members::start(datagrams, addresses, config, state.id, known_hosts, schedule.wake.clone()).await?;
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
+        if state.hosts.is_empty() {
+            // COMPAT(0.3.0): that version's entries have a high revision even if the host has never met another host.
+            members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
+        }
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
         Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })

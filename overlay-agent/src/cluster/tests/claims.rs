@@ -187,7 +187,7 @@ async fn the_subnet_of_an_unreachable_host_is_free_after_30_days_also_for_hosts_
     // As if 31 days had passed.
     for host in [0, 1, 3] {
         let agent = lab.agent(host);
-        agent.members.known.0.values_mut().for_each(|host| host.last_heartbeat -= 31 * DAY);
+        agent.members.known.hosts.values_mut().for_each(|host| host.last_heartbeat -= 31 * DAY);
         agent.claims.networks.values_mut().for_each(|own| own.used -= 31 * DAY);
     }
     lab.run(SECOND * 3).await;

@@ -186,3 +186,19 @@ fn the_subnet_of_an_unused_overlay_can_be_edited_in_the_files_of_all_hosts() {
         host.cnm("network rm --force shop");
     }
 }
+
+#[test]
+fn a_removal_on_a_host_that_was_away_for_months_does_not_reach_the_others() {
+    let (mut first, mut second, _lan) = two_members();
+    create_and_fail(&first, &mut second);
+    first.kill_agent();
+    age_state(&second);
+    second.start_agent();
+    second.cnm("network rm shop");
+
+    first.start_agent();
+    second.wait_for_network("shop");
+    first.wait_for("h2", "alive", true);
+    let _web = first.connect("shop", "web");
+    first.cnm("network rm --force shop");
+}
