@@ -359,6 +359,8 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
+    // Repeat the check of `create` with the real name, so that the agent compares the network with running containers.
+    check_configuration(runtime, &cni)?;
     network.write()?;
     // Advertise the overlay's settings to the other hosts.
     definitions::define(&cni);

@@ -20,7 +20,7 @@ pub(super) struct Decision<'a> {
     pub(super) own: Option<HostCopy<'a>>,
     /// The copies of the other hosts, including hosts that are down, but without copies of a removed network.
     pub(super) others: Vec<HostCopy<'a>>,
-    /// Whether this host may change the definition, because it has the network with that definition or has removed it.
+    /// Whether this host may change the definition, because it has or has removed a copy that agrees with it.
     pub(super) may_replace: bool,
     pub(super) entry: Entry,
 }
@@ -84,7 +84,7 @@ impl Decision<'_> {
         let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let opponent = if self.may_replace {
             // A change must neither open a protected network nor cut off running containers. The exception is a
-            // `network create` (whose request has no `claim`) that makes the network internal.
+            // `network create` (whose request has no `claim`) that only changes options such as `internal`.
             let cuts_off = check.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {

@@ -65,11 +65,12 @@ impl Cluster {
     /// Advertises that a network was removed on this host, and releases this host's address ranges in the network.
     pub(crate) fn forget_network(&mut self, name: &str) {
         let members = &self.members;
-        if let Decision { definition: Some(network), others, .. } = members.decide(name) {
+        if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
             // An unreachable host may have created the network without this host's knowledge.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
-            self.members.removed_here.insert(name.to_owned(), network.clone());
+            let removed = own.map_or_else(|| network.clone(), |copy| copy.network);
+            self.members.removed_here.insert(name.to_owned(), removed);
             self.edit_catalog(Edit::Remove(Removal { network, exempt }));
         }
         self.claims.networks.retain(|_, own| own.claim.network.name != name);

@@ -58,8 +58,7 @@ pub struct Members {
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(super) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// The networks that were removed on this host, each with the cluster's definition at that time. This host may
-    /// create them again with other settings.
+    /// The networks that were removed on this host, with this host's settings or else the cluster's settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
