@@ -40,21 +40,24 @@ pub enum Admission {
 /// or an address range that this host's configuration sets.
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let Check { vni, definition, local, .. } = check;
+    let decision = members.decide(&definition.name);
     if !check.connected {
-        members.decide(&definition.name).check(check)?;
+        decision.check(check)?;
     }
     // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
     // only a new network: an existing network already has the route, so refusing would not help.
-    let is_new = !members.this.networks.contains_key(vni);
-    if is_new && let Some(problem) = find_covered_host(*vni, definition, members) {
+    if !members.this.networks.contains_key(vni)
+        && let Some(problem) = find_covered_host(*vni, definition, members)
+    {
         return Err(problem);
     }
 
     let fixed = check.fixed_subnets();
+    let unreserved = fixed.iter().filter(|subnet| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(subnet)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
     {
-        if is_new && network.definition.name != definition.name {
+        if decision.definition.is_none() && network.definition.name != definition.name {
             let what =
                 format!("the name is {} on this host and {} on {host}", definition.name, network.definition.name);
             return Err(network_problem(*vni, &definition.name, host, &what, "use the same name, or another `vni`"));
@@ -62,7 +65,7 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
         if network.vtep == *local {
             return Err(same_vtep(*vni, &definition.name, host, *local));
         }
-        if let Some(subnet) = fixed.iter().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
+        if let Some(subnet) = unreserved.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
             return Err(same_subnet(check, host, *subnet));
         }
     }
