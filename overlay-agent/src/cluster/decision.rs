@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use agent_protocol::{Check, Difference, OverlayDefinition};
+use agent_protocol::{Check, Creator, Difference, OverlayDefinition};
 
 use super::catalog::Entry;
 use super::members::Members;
@@ -107,11 +107,15 @@ impl Decision<'_> {
 
     /// Returns the differences between this host's copy and the other hosts' copies, or else the cluster's definition.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let own = self.own.as_ref().filter(|own| own.exists());
+        // podman removes networks without notifying the agent, so skip its copies that have no containers.
+        let is_certain = |copy: &&HostCopy<'_>| {
+            copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
+        };
+        let own = self.own.as_ref().filter(is_certain);
         let Some((own, current)) = own.zip(self.definition.as_ref()) else {
             return Vec::from_iter(self.removal_problem());
         };
-        let others = self.others.iter().filter(|other| other.exists() && !other.is_down);
+        let others = self.others.iter().filter(is_certain);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
         if problems.is_empty()
             && let Some(difference) = own.network.conflict(current)
@@ -153,9 +157,7 @@ pub(super) fn difference_problem(
 ) -> Problem {
     let Difference { setting, here, there } = difference;
     let what = format!("the {setting} is {here} on this host and {there} on {other_host}");
-    let advice = format!(
-        "on {wrong_host}, stop the network's containers, remove the network, and create it again with the cluster's \
-         settings (--subnet, --internal, -o); or install the same network configuration on all hosts"
-    );
+    let remedy = "remove the network, and create it again with the same command or file as on the other hosts";
+    let advice = format!("on {wrong_host}, stop the network's containers, {remedy}");
     network_problem(network.vni, &network.name, other_host, &what, advice)
 }

@@ -27,6 +27,11 @@ impl Cluster {
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
         }
+        // Running containers may be older than the network's file. Advertise `internal` only if the kernel enforces it.
+        let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
+        if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
+            network = OverlayDefinition { internal: None, creator: None, ..network };
+        }
         self.members.removed_here.remove(&network.name);
         self.claims.define(network, unix_time());
         self.advertise_claims();
