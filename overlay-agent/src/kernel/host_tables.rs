@@ -7,12 +7,11 @@ use ipnet::IpNet;
 use linux::Linux;
 use linux::neighbour::{self, ListedEntry};
 use model::errno::{ENODEV, ENOENT};
-use model::{ENCRYPTED_UNDERLAY, Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
+use model::{Kernel as _, KernelError, Link, Netns, RoutingRule, Vxlan};
 use netfilter::HostFirewall;
 use netlink::{Netlink, Refusal};
 
 use super::entry::Change;
-use crate::host::is_tunnel_address;
 use crate::networks::Vni;
 use crate::upgrade;
 
@@ -25,7 +24,7 @@ pub(crate) struct Senders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether this agent is known to be the network's control plane. If so, it also restores the filter's rules.
+    /// Whether this agent is known to be the network's control plane.
     pub(crate) uses_agent: bool,
 }
 
@@ -122,10 +121,7 @@ impl HostTables for KernelTables {
     }
 
     fn set_senders(&mut self, Senders { network, vxlan, hosts, uses_agent }: &Senders) -> Result<(), KernelError> {
-        if *uses_agent {
-            let devices = if is_tunnel_address(vxlan.local) { vec![ENCRYPTED_UNDERLAY.to_owned()] } else { Vec::new() };
-            self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, devices)?;
-        }
+        self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, *uses_agent)?;
         self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
     }
 }

@@ -146,7 +146,7 @@ impl OverlayTables {
             network: overlay.name.to_owned(),
             vxlan: overlay.vxlan,
             hosts: overlay.broadcast_hosts(),
-            uses_agent: self.claimed.contains(&overlay.vxlan.vni) && !self.foreign.contains(&overlay.vxlan.vni),
+            uses_agent: self.claimed.contains(&overlay.vxlan.vni),
         });
         self.senders = senders.collect();
         problems.extend(self.write_senders());

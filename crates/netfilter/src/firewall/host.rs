@@ -30,6 +30,8 @@ use crate::wire::{Nft, Reply, cache};
 /// calling thread is at the first use.
 #[derive(Debug)]
 pub struct HostFirewall {
+    /// The names of the overlays whose VXLAN filter was seen intact, with `overlay-agent` as their control plane.
+    pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
     /// The kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables have the current layout. Empty
@@ -77,6 +79,7 @@ impl HostFirewall {
     #[must_use]
     pub const fn new(is_own_address: IsOwnAddress) -> Self {
         Self {
+            agent_overlays: Vec::new(),
             nft: None,
             versions: Vec::new(),
             has_modules: None,

@@ -10,6 +10,7 @@ mod publishing;
 mod revert_to_reference;
 mod stale;
 mod uninstall;
+mod vxlan_filter;
 
 pub use host::HostFirewall;
 
@@ -19,8 +20,8 @@ use std::net::IpAddr;
 use firewall_settings::FirewallSettings;
 use model::errno::EEXIST;
 use model::{
-    Backend, ControlPlane, Firewall, ForwardingBackend, HostLock, Intent, KernelError, Link, LinkKind, LockMode,
-    LockableKernel, Owner, OwnerTag, PluginRules, RuleConflict, RuleOwner, RuleOwnerId, Vxlan, VxlanSenders,
+    Backend, Firewall, ForwardingBackend, Intent, KernelError, Owner, OwnerTag, PluginRules, RuleConflict, RuleOwner,
+    RuleOwnerId,
 };
 
 use crate::errors::Errors;
@@ -231,39 +232,12 @@ impl HostFirewall {
 
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
     ///
-    /// Does nothing unless ADD has created the overlay with a changeable list of senders ([`VxlanSenders::Dynamic`]).
+    /// Does nothing unless ADD has created the overlay with a changeable list of senders ([`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic)
+    ///).
     /// The caller does not need the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
         vxlan_senders::set_hosts(self.required_nft()?, network, (port, vni), hosts)
-    }
-
-    /// Restores the rules that check the senders of an overlay's VXLAN packets, if another program has deleted them.
-    /// The overlay's control plane must be `overlay-agent`. `devices` are interfaces from which any sender is accepted
-    /// until [`HostFirewall::set_vxlan_hosts`] is called.
-    pub fn restore_vxlan_filter(
-        &mut self,
-        kernel: &mut dyn LockableKernel,
-        network: &str,
-        vxlan: Vxlan,
-        devices: Vec<String>,
-    ) -> Result<(), KernelError> {
-        self.upgrade()?;
-        let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices };
-        let intents = [Intent::Vxlan { port: vxlan.port, vni: vxlan.vni, from }];
-        if !vxlan_senders::needs_install(self.required_nft()?, network, &intents)? {
-            return Ok(());
-        }
-
-        // The last container's DEL deletes the rules and then the VXLAN device, while it holds the host lock. Wait for
-        // that lock before looking for the device, so that the rules of a deleted overlay do not return.
-        let mut lock = HostLock::take(kernel, LockMode::Shared)?;
-        let is_device =
-            |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && Owner::network_of_alias(&link.alias) == Some(network);
-        if lock.kernel().select_links(&is_device)?.is_empty() {
-            return Ok(());
-        }
-        vxlan_senders::install(self.required_nft()?, network, &intents)
     }
 
     /// Creates the missing nftables or iptables rules for a plugin's requests (`intents`).

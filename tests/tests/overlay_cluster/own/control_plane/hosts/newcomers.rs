@@ -1,5 +1,6 @@
 //! Hosts that join with networks of their own, or return with networks that the cluster has removed.
 
+use cnm_tests::eventually;
 use serde_json::{Value, json};
 
 use crate::own::control_plane::definitions::wait_until_gone;
@@ -53,6 +54,10 @@ fn assert_only_the_newcomer_is_refused(established: &str, own: &str, arrival: &A
     assert!(third.cnm_fails("connect shop refused").contains("on this host, stop"));
     // The refusal must not keep the running container's rules from being restored.
     third.run("nft flush ruleset");
+    eventually("the agent checks VXLAN senders again", || match third.run("nft list ruleset") {
+        ruleset if ruleset.contains("vxlan_4789_94") => Ok(()),
+        ruleset => Err(ruleset),
+    });
     third.cnm("repair");
 
     third.cnm("network rm --force shop");

@@ -1,0 +1,59 @@
+//! Lets `overlay-agent` restore the rules that check the senders of VXLAN packets. Without these rules, any machine
+//! that reaches the host's VXLAN port can send frames into an overlay.
+
+use model::{
+    ControlPlane, ENCRYPTED_UNDERLAY, HostLock, Intent, KernelError, Link, LinkKind, LockMode, LockableKernel, Owner,
+    Vxlan, VxlanSenders,
+};
+
+use super::HostFirewall;
+use crate::nftables::vxlan_senders;
+
+impl HostFirewall {
+    /// Restores an overlay's check of VXLAN senders, if another program has deleted its rules.
+    ///
+    /// The deleted rules said which control plane the overlay has, and an overlay with EVPN must be left alone. So the
+    /// rules return only if the caller knows that the overlay `uses_agent`, or if an earlier call has seen them.
+    pub fn restore_vxlan_filter(
+        &mut self,
+        kernel: &mut dyn LockableKernel,
+        network: &str,
+        vxlan: Vxlan,
+        uses_agent: bool,
+    ) -> Result<(), KernelError> {
+        self.upgrade()?;
+        let was_intact = self.agent_overlays.iter().any(|name| name == network);
+        if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter(vxlan, Vec::new())])? {
+            if !was_intact {
+                self.agent_overlays.push(network.to_owned());
+            }
+            return Ok(());
+        }
+        if !uses_agent && !was_intact {
+            return Ok(());
+        }
+
+        // The last container's DEL deletes the rules and then the VXLAN device, while it holds the host lock. Wait for
+        // that lock before looking for the device, so that the rules of a deleted overlay do not return.
+        let mut lock = HostLock::take(kernel, LockMode::Shared)?;
+        let is_device =
+            |link: &Link| link.kind == LinkKind::Vxlan(vxlan) && Owner::network_of_alias(&link.alias) == Some(network);
+        if lock.kernel().select_links(&is_device)?.is_empty()
+            || self.overlays_of_other_control_planes()?.contains(&vxlan.vni)
+        {
+            self.agent_overlays.retain(|name| name != network);
+            return Ok(());
+        }
+
+        // Like ADD, let an encrypted overlay accept packets from the WireGuard device.
+        let is_wireguard = |link: &Link| link.index == vxlan.underlay && link.name == ENCRYPTED_UNDERLAY;
+        let devices = lock.kernel().select_links(&is_wireguard)?.into_iter().map(|link| link.name).collect();
+        vxlan_senders::install(self.required_nft()?, network, &[filter(vxlan, devices)])
+    }
+}
+
+/// Describes the filter of an overlay whose control plane is `overlay-agent`.
+const fn filter(vxlan: Vxlan, devices: Vec<String>) -> Intent {
+    let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices };
+    Intent::Vxlan { port: vxlan.port, vni: vxlan.vni, from }
+}
