@@ -11,9 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_protocol::OverlayDefinition;
 use serde::{Deserialize, Serialize};
 
-use super::known_hosts::KnownHosts;
-use super::records::CLAIM_LIFETIME;
-use crate::clock::unix_time;
+use crate::clock::{CLAIM_LIFETIME, unix_time};
 use crate::host::HostId;
 
 /// How many removals are kept, however old they are.
@@ -70,27 +68,24 @@ impl Entry {
         let is_exempt = is_in_time && host.is_some_and(|id| removal.exempt.contains(&id));
         network.is_from_command() && network.created.unwrap_or_default() < *removed && !is_exempt
     }
-}
 
-impl Catalog {
-    /// Changes the entry of a network. `known` lists the other hosts of the cluster.
-    pub(super) fn write(&mut self, edit: Edit, known: &KnownHosts) {
-        let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
-        let entry = self.0.entry(network.name.clone()).or_default();
-        entry.written = Some(Reverse(unix_time()));
-        entry.revision = match edit {
-            _ if known.iter().next().is_none() && (entry.revision == 0 || known.were_all_expired) => 0,
-            Edit::Remove(_) => entry.revision.saturating_add(1),
-            Edit::Join(_) => entry.revision.saturating_add(2),
+    /// Applies a change, and raises the revision.
+    pub(super) fn apply(&mut self, edit: Edit) {
+        self.written = Some(Reverse(unix_time()));
+        self.revision = match edit {
+            Edit::Remove(_) => self.revision.saturating_add(1),
+            Edit::Join(_) => self.revision.saturating_add(2),
             // The step is larger than the joins of all hosts together. The time decides between two replacements.
-            Edit::Replace(_) => entry.revision.saturating_add(10_000).max(unix_time()),
+            Edit::Replace(_) => self.revision.saturating_add(10_000).max(unix_time()),
         };
-        (entry.network, entry.removal) = match edit {
+        (self.network, self.removal) = match edit {
             Edit::Remove(removal) => (None, Some(removal)),
             Edit::Join(network) | Edit::Replace(network) => (Some(network), None),
         };
     }
+}
 
+impl Catalog {
     /// Keeps a host that was taken out of the cluster from bringing back any removed network.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {

@@ -26,11 +26,11 @@ impl Cluster {
             self.record_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
-        }
-        // Running containers may be older than the network's file. Advertise `internal` only if the kernel enforces it.
-        let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
-        if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
-            network = OverlayDefinition { internal: None, creator: None, ..network };
+            // Containers may be older than the network's file. Advertise `internal` only if the kernel enforces it.
+            let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
+            if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
+                network = OverlayDefinition { internal: None, creator: None, ..network };
+            }
         }
         self.members.removed_here.remove(&network.name);
         self.claims.define(network, unix_time());
@@ -111,7 +111,14 @@ impl Cluster {
     }
 
     fn edit_catalog(&mut self, edit: Edit) {
-        self.members.catalog.write(edit, &self.members.known);
+        let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
+        let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
+        let known = &self.members.known;
+        let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || known.were_all_expired);
+        entry.apply(edit);
+        if is_outsider {
+            entry.revision = 0;
+        }
         self.members.merge_catalogs();
         self.schedule.request_write();
     }

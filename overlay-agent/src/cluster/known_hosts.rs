@@ -9,8 +9,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::records::{CLAIM_LIFETIME, KnownHost, Member};
-use crate::clock::unix_time;
+use super::records::{KnownHost, Member};
+use crate::clock::{CLAIM_LIFETIME, unix_time};
 use crate::host::HostId;
 use crate::upgrade;
 

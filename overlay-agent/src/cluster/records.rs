@@ -32,9 +32,6 @@ use crate::host::HostId;
 use crate::networks::{Endpoint, LinkSettings, Vni};
 use crate::wireguard::Tunnel;
 
-/// How long a host subnet stays reserved after its host became unreachable or last used the network, in seconds.
-pub(super) const CLAIM_LIFETIME: u64 = 30 * 24 * 3600;
-
 /// The gossip key under which each host writes its [`HostRecord`].
 pub(super) const HOST: &str = "host";
 /// The prefix of the gossip key `claim VNI`, whose value is a [`Claim`].

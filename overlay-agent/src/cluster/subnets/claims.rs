@@ -22,8 +22,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::usage::{Usage, capacity};
+use crate::clock::CLAIM_LIFETIME;
 use crate::cluster::known_hosts::KnownHosts;
-use crate::cluster::records::{CLAIM_LIFETIME, Claim, KnownHost};
+use crate::cluster::records::{Claim, KnownHost};
 use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
