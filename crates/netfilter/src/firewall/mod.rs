@@ -232,8 +232,7 @@ impl HostFirewall {
 
     /// Makes the firewall accept an overlay's VXLAN packets only from `hosts`.
     ///
-    /// Does nothing unless ADD has created the overlay with a changeable list of senders ([`VxlanSenders::Dynamic`](model::VxlanSenders::Dynamic)
-    ///).
+    /// Does nothing unless ADD has created the overlay with a changeable list of senders (`VxlanSenders::Dynamic`).
     /// The caller does not need the host lock.
     pub fn set_vxlan_hosts(&mut self, network: &str, port: u16, vni: u32, hosts: &[IpAddr]) -> Result<(), KernelError> {
         self.upgrade()?;
