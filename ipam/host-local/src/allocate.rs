@@ -1,8 +1,10 @@
-//! ADD: chooses an address from each range set, in the order of the reference plugin, and reserves it.
+//! ADD: chooses an address from each range set, and reserves it. Without [`Preferences`], the order is the reference
+//! plugin's.
 //!
 //! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
 //! container interface that gets the addresses. The *index* is a cache of the reservation files.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use cni::Ip;
@@ -11,6 +13,7 @@ use ipnet::IpNet;
 use crate::address::Address;
 use crate::error::{Error, join};
 use crate::file_system::FileSystem;
+use crate::holders::{Holder, Holders, Identity};
 use crate::locked_store::LockedStore;
 use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
@@ -32,6 +35,29 @@ pub(crate) enum NextSearch {
     Unchanged,
 }
 
+/// The released addresses that a container should get, or should leave to other containers.
+#[derive(Debug, Default)]
+pub(crate) struct Preferences {
+    /// The container's earlier addresses, in the order in which they are tried.
+    earlier: Vec<Address>,
+    /// The addresses that other containers have released, with the oldest release first.
+    avoided: Vec<Address>,
+}
+
+impl Preferences {
+    /// Returns a container's preferences. An address that the same id had is tried before an address that only the same
+    /// name had, and a later release before an earlier release.
+    pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
+        let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
+            holders.released.iter().partition(|holder| holder.identity.matches(identity));
+        earlier.sort_by_key(|holder| holder.identity.has_same_id(identity));
+        Self {
+            earlier: earlier.iter().rev().map(|holder| holder.address.into()).collect(),
+            avoided: avoided.iter().map(|holder| holder.address.into()).collect(),
+        }
+    }
+}
+
 /// An address that ADD reserves.
 #[derive(PartialEq)]
 struct Allocation {
@@ -48,6 +74,7 @@ pub(crate) fn allocate<F: FileSystem>(
     sets: &[RangeSet],
     requested: &[Address],
     next_search: NextSearch,
+    preferences: &Preferences,
     owner: &Owner,
 ) -> Result<Vec<Ip>, cni::Error> {
     let allocations = plan_allocations(sets, requested)?;
@@ -64,7 +91,7 @@ pub(crate) fn allocate<F: FileSystem>(
                     store.set_last_reserved(&store.last_reserved(index), address);
                 }
             }),
-            None => reserve_next(store, index, set, owner),
+            None => reserve_free(store, index, set, preferences, owner),
         };
         match result {
             Ok((range, address)) => reserved.push(to_ip(&range, address)),
@@ -146,16 +173,63 @@ fn reserve_requested<F: FileSystem>(
     Ok((range, address))
 }
 
-/// Reserves the next free address after the range set's last reserved address.
+/// Reserves a free address of a range set: the container's earlier address, or else an address that no other container
+/// has released, or else the address that has been free for the longest time.
+fn reserve_free<F: FileSystem>(
+    store: &mut LockedStore<'_, F>,
+    index: usize,
+    set: &RangeSet,
+    preferences: &Preferences,
+    owner: &Owner,
+) -> Result<(Range, Address), Error> {
+    if let Some(reserved) = reserve_first(store, set, &preferences.earlier, owner)? {
+        return Ok(reserved);
+    }
+    let avoided = preferences.avoided.iter().copied().collect();
+    match reserve_next(store, index, set, &avoided, owner) {
+        Err(exhausted @ Error::Exhausted { .. }) => {
+            reserve_first(store, set, &preferences.avoided, owner)?.ok_or(exhausted)
+        }
+        reserved => reserved,
+    }
+}
+
+/// Reserves the first of `addresses` that is free and belongs to the range set. Returns `None` if there is none.
+fn reserve_first<F: FileSystem>(
+    store: &mut LockedStore<'_, F>,
+    set: &RangeSet,
+    addresses: &[Address],
+    owner: &Owner,
+) -> Result<Option<(Range, Address)>, Error> {
+    for &address in addresses {
+        if let Some(range) = set.assignable_range(address)
+            && store.find_holder()(address.into())?.is_none()
+            && store.reserve(address, owner)?
+        {
+            return Ok(Some((range, address)));
+        }
+    }
+    Ok(None)
+}
+
+/// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
 fn reserve_next<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     index: usize,
     set: &RangeSet,
+    avoided: &BTreeSet<Address>,
     owner: &Owner,
 ) -> Result<(Range, Address), Error> {
     let last = store.last_reserved(index);
     for _ in 0..ATTEMPTS {
-        match next_free(set, last.address(), store.find_holder(), |from, to| store.index.next_free(from, to))? {
+        let free = next_free(set, last.address(), store.find_holder(), |from, to| {
+            let mut address = store.index.next_free(from, to)?;
+            while avoided.contains(&address) {
+                address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
+            }
+            Some(address)
+        })?;
+        match free {
             Some((range, address)) if store.reserve(address, owner)? => {
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));

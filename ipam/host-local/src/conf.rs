@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cni::json::Node;
-use cni::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, Version};
+use cni::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, STABLE_ADDRESSES, Version};
 
 use crate::OCCUPIED;
 use crate::address::Address;
@@ -109,6 +109,14 @@ pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
     // The crate `cni` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
     Paths::new(data_dir.as_ref(), &request.network)
         .ok_or_else(|| Error::config("invalid characters found in network name").with_details(&request.network))
+}
+
+/// Whether the network has the key `ipam.args.stableAddresses`, with which a container gets its earlier address back.
+/// Invalid values count as false, because other programs may use `args`, too.
+pub(crate) fn has_stable_addresses(request: &Request) -> bool {
+    let Ok(ipam) = ipam_of(request) else { return false };
+    let Ok(Some(args)) = ipam.object("args") else { return false };
+    args.flag(STABLE_ADDRESSES).unwrap_or_default()
 }
 
 fn ipam_of(request: &Request) -> Result<Node<'_>, Error> {

@@ -4,7 +4,8 @@
 //! time.
 //!
 //! `conf` and `range` read the configuration, `allocate` chooses an address, `store` and `locked_store` read and write
-//! the reservations. An `index` beside the files makes ADD and DEL fast with many reservations.
+//! the reservations. An `index` beside the files makes ADD and DEL fast with many reservations. `holders` remembers
+//! which container had each address last.
 
 #![forbid(unsafe_code)]
 
@@ -14,6 +15,7 @@ mod boot;
 mod conf;
 mod error;
 mod file_system;
+mod holders;
 mod index;
 mod locked_store;
 mod owner;
@@ -28,12 +30,15 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use cni::{AddResult, Attachment, Code, Dns, Error, Plugin, Request};
+use cni::{AddResult, Attachment, Code, Dns, Error, Ip, Plugin, Request};
 
 use crate::address::Address;
+use crate::allocate::{Preferences, allocate};
 use crate::boot::Boot;
-use crate::conf::{Conf, DATA_DIR, paths};
+use crate::conf::{Conf, DATA_DIR, has_stable_addresses, paths};
 use crate::file_system::HostFiles;
+use crate::holders::Holders;
+use crate::locked_store::LockedStore;
 use crate::owner::{Owner, Reservation};
 use crate::store::{Paths, Store};
 
@@ -45,6 +50,7 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     };
+    delete(&paths.holders, fs::remove_file(&paths.holders))?;
     delete(&paths.index, fs::remove_file(&paths.index))?;
     delete(&paths.directory, fs::remove_dir_all(&paths.directory))
 }
@@ -52,8 +58,7 @@ pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error
 /// Returns the id of the container that has reserved `address` in a network, or `None` if the address is free or
 /// reserved by an administrator.
 pub fn find_container(network: &str, address: IpAddr) -> Result<Option<String>, Error> {
-    let Some(paths) = Paths::new(Path::new(DATA_DIR), network) else { return Ok(None) };
-    let store = Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_holder: |_| Ok(None) };
+    let Some(store) = open_default(network) else { return Ok(None) };
     Ok(match Reservation::parse(&store.read(address.into())?.unwrap_or_default()) {
         Reservation::Container { id, .. } => Some(id.to_owned()),
         Reservation::Incomplete | Reservation::Other => None,
@@ -74,7 +79,55 @@ pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
     recent.filter_map(|entry| find_container(network, entry.file_name().to_str()?.parse().ok()?).ok()?).collect()
 }
 
+/// Returns a network's free addresses with the containers that had them last. The latest release comes first.
+pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
+    let Some(store) = open_default(network) else { return Ok(Vec::new()) };
+    let Some(mut store) = store.lock_existing()? else { return Ok(Vec::new()) };
+    let released = Holders::read(&mut store).released;
+    Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
+}
+
+/// Records which container has these reserved addresses. Docker reports that only after the container has started.
+pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identity: &Identity) -> Result<(), Error> {
+    let Some(store) = open_default(network) else { return Ok(()) };
+    let Some(mut store) = store.lock_existing()? else { return Ok(()) };
+    let mut holders = Holders::read(&mut store);
+    addresses.for_each(|address| holders.identify(address, identity));
+    holders.write(&mut store);
+    Ok(())
+}
+
+/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free.
+pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
+    add_with(request, |store, conf, owner| {
+        let mut holders = Holders::read(store);
+        let preferences = Preferences::new(&holders, identity);
+        let ips = allocate(store, &conf.sets, &conf.requested, conf.next_search, &preferences, owner)?;
+
+        ips.iter().for_each(|ip| holders.reserve(ip.address.addr(), identity, request_kind));
+        holders.write(store);
+        Ok(ips)
+    })
+}
+
+/// Executes ADD. The function `reserve` reserves the addresses while the network is locked.
+fn add_with(
+    request: &Request,
+    reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &Owner) -> Result<Vec<Ip>, Error>,
+) -> Result<AddResult, Error> {
+    let conf = Conf::parse(request)?;
+    let store = Store { find_holder: conf.find_holder, ..open(request)? };
+    let dns = match &conf.resolv_conf {
+        Some(path) => resolv_conf::read(path)?,
+        None => Dns::default(),
+    };
+    let owner = Owner::new(&request.container_id, &request.ifname);
+    let ips = reserve(&mut store.lock()?, &conf, &owner)?;
+    Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
+}
+
 pub use error::{BROKEN_STORE, DRIFT, DUPLICATE, OCCUPIED, OUT_OF_RANGE};
+pub use holders::{Holder, Identity, RequestKind};
 
 /// The IPAM plugin `host-local`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -116,15 +169,12 @@ impl Plugin for HostLocal {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
-        let conf = Conf::parse(request)?;
-        let store = Store { find_holder: conf.find_holder, ..open(request)? };
-        let dns = match &conf.resolv_conf {
-            Some(path) => resolv_conf::read(path)?,
-            None => Dns::default(),
-        };
-        let owner = Owner::new(&request.container_id, &request.ifname);
-        let ips = allocate::allocate(&mut store.lock()?, &conf.sets, &conf.requested, conf.next_search, &owner)?;
-        Ok(AddResult { ips, routes: conf.routes, dns, ..AddResult::default() })
+        if has_stable_addresses(request) {
+            return add_for(request, &Identity::of_request(request), RequestKind::Named);
+        }
+        add_with(request, |store, conf, owner| {
+            allocate(store, &conf.sets, &conf.requested, conf.next_search, &Preferences::default(), owner)
+        })
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
@@ -135,6 +185,12 @@ impl Plugin for HostLocal {
         // `exact` reservations name the container and this interface. `legacy` reservations name only the container, as
         // the reference plugin wrote them before version 0.7.
         let addresses = if owned.exact.is_empty() { owned.legacy } else { owned.exact };
+        if has_stable_addresses(request) && !addresses.is_empty() {
+            let identity = Identity::of_request(request);
+            let mut holders = Holders::read(&mut store);
+            addresses.iter().for_each(|address| holders.release(*address, &identity));
+            holders.write(&mut store);
+        }
         addresses.into_iter().for_each(|address| store.release(address, &owner));
         combine(&store.errors)
     }
@@ -219,6 +275,12 @@ impl Plugin for HostLocal {
 /// Opens the store of the request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
+}
+
+/// Opens a network's store in the default `dataDir`. Returns `None` if the network's name is invalid.
+fn open_default(network: &str) -> Option<Store<HostFiles>> {
+    let paths = Paths::new(Path::new(DATA_DIR), network)?;
+    Some(Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
 }
 
 /// Returns all errors as one, or success if there are none.

@@ -227,6 +227,23 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         };
     }
 
+    /// Whether the index lists an address as free.
+    pub(crate) fn is_free(&mut self, address: Address) -> bool {
+        self.index.next_free(address, address).is_some()
+    }
+
+    /// Reads the file that says which container had each address last.
+    pub(crate) fn read_holders(&self) -> io::Result<String> {
+        io::read_to_string(self.store.files.open(&self.store.paths.holders)?)
+    }
+
+    /// Replaces the file that says which container had each address last.
+    pub(crate) fn write_holders(&mut self, content: &str) -> io::Result<()> {
+        // The temporary file changes the directory's modification time, which the index must record.
+        self.index.is_changed = true;
+        self.replace(&self.store.paths.holders, content)
+    }
+
     /// Replaces a file atomically, so that a killed process never leaves a partial file.
     fn replace(&self, path: &Path, content: &str) -> io::Result<()> {
         let Store { files, paths, .. } = self.store;

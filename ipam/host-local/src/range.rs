@@ -156,6 +156,11 @@ impl RangeSet {
         subnets.join(", ")
     }
 
+    /// Returns the range from which a search may assign `address`, or `None` if no search may assign it.
+    pub(crate) fn assignable_range(&self, address: Address) -> Option<Range> {
+        self.0.iter().find(|range| range.contains(address) && range.gateway != address).copied()
+    }
+
     /// Whether the set has IPv4 addresses.
     pub(crate) fn is_v4(&self) -> bool {
         self.0.first().is_some_and(|range| range.start.is_v4())

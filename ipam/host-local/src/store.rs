@@ -32,6 +32,8 @@ pub(crate) struct Paths {
     /// The index file, a cache that saves reading all reservations. It is outside of the network's directory, because
     /// the reference plugin reads every file in that directory.
     pub(crate) index: PathBuf,
+    /// The file that says which container had each address last.
+    pub(crate) holders: PathBuf,
     /// The temporary file, which is renamed when it is complete.
     pub(crate) unfinished: PathBuf,
 }
@@ -49,6 +51,7 @@ impl Paths {
         Some(Self {
             lock: directory.join("lock"),
             index: data_dir.join(format!(".{network}.idx")),
+            holders: data_dir.join(format!(".{network}.ips")),
             unfinished: directory.join(".new"),
             directory,
         })

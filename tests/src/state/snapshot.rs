@@ -189,9 +189,9 @@ fn walk(path: &Path, found: &mut BTreeMap<String, String>) {
         }
         return;
     }
-    // Ignore the content of host-local's `last_reserved_ip`, which stays after DEL as with the reference plugin, and of
-    // its index, which is a cache.
-    let content = if name.contains("/last_reserved_ip.") || name.ends_with(".idx") {
+    // Ignore the content of host-local's `last_reserved_ip`, which stays after DEL as with the reference plugin, of
+    // its index, which is a cache, and of the file in which it remembers earlier containers.
+    let content = if name.contains("/last_reserved_ip.") || name.ends_with(".idx") || name.ends_with(".ips") {
         "(wherever it stands)".to_owned()
     } else if !data.is_file() {
         // Reading a named pipe would block.

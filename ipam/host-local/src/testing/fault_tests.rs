@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::faulty_files::{Fault, FaultyFiles};
 use super::{is_index_used, reservations, store};
-use crate::allocate::{NextSearch, allocate};
+use crate::allocate::{NextSearch, Preferences, allocate};
 use crate::file_system::{FileSystem, HostFiles};
 use crate::owner::Owner;
 use crate::range::{RangeConf, RangeSet};
@@ -24,8 +24,15 @@ fn sets() -> Vec<RangeSet> {
 }
 
 fn add<F: FileSystem>(store: &Store<F>, container: &str) -> Result<usize, cni::Error> {
-    allocate(&mut store.lock()?, &sets(), &[], NextSearch::AfterRequested, &Owner::new(container, "eth0"))
-        .map(|ips| ips.len())
+    allocate(
+        &mut store.lock()?,
+        &sets(),
+        &[],
+        NextSearch::AfterRequested,
+        &Preferences::default(),
+        &Owner::new(container, "eth0"),
+    )
+    .map(|ips| ips.len())
 }
 
 fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni::Error> {

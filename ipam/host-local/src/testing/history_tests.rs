@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::{is_index_used, reservations, store};
 use crate::address::Address;
-use crate::allocate::{NextSearch, allocate};
+use crate::allocate::{NextSearch, Preferences, allocate};
 use crate::error::Error;
 use crate::file_system::HostFiles;
 use crate::owner::{Owner, Reservation};
@@ -151,8 +151,14 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
     let store = store(data, HostFiles);
     let directory = &store.paths.directory;
     let add = |container: u8, requested: Option<Address>| -> Result<Option<Vec<Address>>, Error> {
-        let given =
-            allocate(&mut store.lock()?, &sets(), requested.as_slice(), NextSearch::AfterRequested, &owner(container));
+        let given = allocate(
+            &mut store.lock()?,
+            &sets(),
+            requested.as_slice(),
+            NextSearch::AfterRequested,
+            &Preferences::default(),
+            &owner(container),
+        );
         Ok(given.ok().map(|given| given.iter().map(|ip| Address::from(ip.address.addr())).collect()))
     };
     match step {

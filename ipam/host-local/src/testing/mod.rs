@@ -4,6 +4,7 @@ mod add_tests;
 mod fault_tests;
 mod faulty_files;
 mod history_tests;
+mod holder_tests;
 mod release_tests;
 
 use std::collections::BTreeMap;

@@ -113,6 +113,30 @@ fn after_a_kill_at_any_system_call_all_addresses_can_be_reserved() {
     }
 }
 
+#[test]
+fn after_a_kill_at_any_system_call_a_container_gets_its_stable_address_back() {
+    let data = tempfile::tempdir().expect("a directory");
+    let conf = &conf(data.path(), r#""subnet":"10.7.0.0/24","args":{"stableAddresses":true}"#);
+    let earlier = addresses(&call(*OURS, "ADD", "victim", conf, "").expect("a free address"));
+    for (verb, name) in CALLS.iter().flat_map(|name| [("ADD", name), ("DEL", name)]) {
+        for at in 1..100 {
+            if verb == "ADD" {
+                call(*OURS, "DEL", "victim", conf, "").expect("released");
+            }
+            let inject = format!("inject={name}:signal=SIGKILL:when={at}");
+            let program = ["/usr/bin/strace", "-qq", "-o", "/dev/null", "-e", &inject, *OURS];
+            let status = start(&program, verb, "victim", conf, "", true).wait().expect("waited for");
+
+            call(*OURS, "DEL", "victim", conf, "").expect("released");
+            let added = call(*OURS, "ADD", "victim", conf, "").expect("a free address");
+            assert_eq!(addresses(&added), earlier, "{verb}, killed at {name} {at}");
+            if status.success() {
+                break;
+            }
+        }
+    }
+}
+
 fn absent(error: std::io::Error) -> std::io::Result<()> {
     if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }

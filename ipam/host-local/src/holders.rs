@@ -1,0 +1,166 @@
+//! Remembers which container had each address last, so that a restarted or replaced container gets its address back.
+//!
+//! The file with these *holders* only decides which free address ADD prefers. It reserves nothing, so a missing or
+//! damaged file never makes a call fail.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use cni::Request;
+use model::configuration::NAME_KEYS;
+
+use crate::address::Address;
+use crate::file_system::FileSystem;
+use crate::locked_store::LockedStore;
+
+/// The maximum number of released addresses whose holders a network remembers.
+pub(crate) const MAX_RELEASED: usize = 1000;
+/// The number of characters after which a container's id or name is cut off in the holders' file.
+const MAX_WORD: usize = 255;
+/// The keys of `CNI_ARGS` that distinguish containers with the same name in Kubernetes and Nomad.
+const SCOPE_KEYS: [&str; 3] = ["K8S_POD_NAMESPACE", "NOMAD_NAMESPACE", "NOMAD_JOB_ID"];
+
+/// What identifies a container that returns: a restart keeps the id, and a replacement keeps the name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// The container's id, or an empty string if it is unknown.
+    pub id: String,
+    /// The container's name, or an empty string if it is unknown.
+    pub name: String,
+}
+
+impl Identity {
+    /// Creates an identity. Omits the characters that the holders' file cannot store, such as spaces.
+    #[must_use]
+    pub fn new(id: &str, name: &str) -> Self {
+        let to_word = |text: &str| text.chars().filter(|character| !character.is_whitespace()).take(MAX_WORD).collect();
+        Self { id: to_word(id), name: to_word(name) }
+    }
+
+    /// Returns the identity of a request's container. Ignores invalid `CNI_ARGS`, because DEL must work with them.
+    pub(crate) fn of_request(request: &Request) -> Self {
+        let arguments = request.cni_args(&NAME_KEYS).unwrap_or_default();
+        // With Docker, `CNI_CONTAINERID` is the endpoint's id, and this argument has the container's id.
+        let id = arguments.get("K8S_POD_INFRA_CONTAINER_ID").unwrap_or(&request.container_id);
+        let name = NAME_KEYS.iter().find_map(|key| arguments.get(key)).filter(|name| !name.is_empty());
+        let Some(name) = name else { return Self::new(id, "") };
+
+        let mut parts: Vec<&str> = SCOPE_KEYS.iter().filter_map(|key| arguments.get(key)).collect();
+        parts.push(name);
+        Self::new(id, &parts.join("/"))
+    }
+
+    /// Whether two identities have the same id or the same name.
+    #[must_use]
+    pub fn matches(&self, other: &Self) -> bool {
+        self.has_same_id(other) || (!self.name.is_empty() && self.name == other.name)
+    }
+
+    pub(crate) fn has_same_id(&self, other: &Self) -> bool {
+        !self.id.is_empty() && self.id == other.id
+    }
+}
+
+/// What a runtime has said when it asked for an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestKind {
+    /// The runtime has named the container, or a static address.
+    Named,
+    /// The runtime has asked for any address without naming the container, as Docker does before version 29.
+    Anonymous,
+}
+
+/// An address, and the container that has it or had it last. In the holders' file, this is a line like
+/// `10.1.2.3 released named ID NAME`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holder {
+    /// The address that the container has or had.
+    pub address: IpAddr,
+    /// The container's id and name.
+    pub identity: Identity,
+    /// The kind of the request that has reserved the address.
+    pub request_kind: RequestKind,
+    is_released: bool,
+}
+
+impl Holder {
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        let address = words.next()?.parse().ok()?;
+        let is_released = words.next()? == "released";
+        let request_kind = if words.next()? == "anonymous" { RequestKind::Anonymous } else { RequestKind::Named };
+        let identity = Identity { id: words.next()?.to_owned(), name: words.next()?.to_owned() };
+        Some(Self { address, identity, request_kind, is_released })
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = if self.is_released { "released" } else { "reserved" };
+        let request_kind = match self.request_kind {
+            RequestKind::Named => "named",
+            RequestKind::Anonymous => "anonymous",
+        };
+        writeln!(f, "{} {state} {request_kind} {} {}", self.address, self.identity.id, self.identity.name)
+    }
+}
+
+/// The holders of a network's addresses. Each address has at most one holder.
+#[derive(Debug, Default)]
+pub(crate) struct Holders {
+    /// The holders of released addresses, with the latest release last.
+    pub(crate) released: Vec<Holder>,
+    reserved: Vec<Holder>,
+}
+
+impl Holders {
+    /// Reads a network's holders. An address that has become free without DEL, by a reboot or by GC, counts as just
+    /// released.
+    pub(crate) fn read<F: FileSystem>(store: &mut LockedStore<'_, F>) -> Self {
+        let content = store.read_holders().unwrap_or_default();
+        let (released, reserved) = content.lines().filter_map(Holder::parse).partition(|holder| holder.is_released);
+        let mut holders = Self { released, reserved };
+
+        let freed = holders.reserved.extract_if(.., |holder| store.is_free(holder.address.into()));
+        holders.released.extend(freed.map(|holder| Holder { is_released: true, ..holder }));
+        holders
+    }
+
+    /// Records that ADD has reserved an address for a container.
+    pub(crate) fn reserve(&mut self, address: IpAddr, identity: &Identity, request_kind: RequestKind) {
+        self.remove(address);
+        self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
+    }
+
+    /// Corrects which container has a reserved address.
+    pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
+        let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
+        self.reserve(address, identity, request_kind);
+    }
+
+    /// Records that DEL releases an address. `identity` is used only if ADD has recorded no holder, for example because
+    /// the container was started before an upgrade.
+    pub(crate) fn release(&mut self, address: Address, identity: &Identity) {
+        let address = IpAddr::from(address);
+        let holder = match self.remove(address) {
+            Some(holder) if !holder.is_released => Holder { is_released: true, ..holder },
+            _ => Holder { address, identity: identity.clone(), request_kind: RequestKind::Named, is_released: true },
+        };
+        self.released.push(holder);
+    }
+
+    fn remove(&mut self, address: IpAddr) -> Option<Holder> {
+        [&mut self.reserved, &mut self.released].into_iter().find_map(|holders| {
+            let position = holders.iter().position(|holder| holder.address == address)?;
+            Some(holders.remove(position))
+        })
+    }
+
+    /// Writes the holders of all reserved addresses, and of the last [`MAX_RELEASED`] released addresses.
+    pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
+        let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
+        let content: String = released.iter().chain(&self.reserved).map(Holder::to_string).collect();
+        // Ignore errors: without the file, a container that returns only gets another address.
+        let _unwritten = store.write_holders(&content);
+    }
+}
