@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use cni::json::{Json, Node};
-use cni::{ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STRICT_PORTS, Version};
+use cni::{ALL_PROBLEMS, AddResult, Code, Command, Error, KEEP_NEXT_ADDRESS, STABLE_ADDRESSES, STRICT_PORTS, Version};
 use linux::named_netns;
 use plugin::delegate;
 use serde_json::{Value, json};
 
-use crate::cache::{Attachment, Object};
+use crate::cache::{Attachment, Object, STARTING_UNTIL};
 use crate::configuration::{NetworkConfig, Plugin, read_directory};
 use crate::metadata::Origin;
 use crate::plugin_kind::PluginKind;
@@ -90,7 +90,7 @@ impl<'a> PluginChain<'a> {
         request
     }
 
-    /// Returns the request for ADD: [`PluginChain::request`] plus up to two cnm-specific keys.
+    /// Returns the request for ADD: [`PluginChain::request`] plus cnm-specific keys.
     ///
     /// - `STRICT_PORTS` makes `portmap` fail if it cannot publish a port.
     /// - `KEEP_NEXT_ADDRESS` is for Docker's and podman's networks. `host-local` searches for a free address after the
@@ -103,7 +103,20 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
+        // Docker's driver has chosen the addresses of a starting container, and has recorded their holder, before ADD.
+        if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
+            self.enable_stable_addresses(&mut request);
+        }
         request
+    }
+
+    /// Makes `host-local` remember the containers' addresses if cnm or one of its drivers has created the network. A
+    /// configuration with its own `ipam.args` stays unchanged.
+    fn enable_stable_addresses(&self, request: &mut Value) {
+        let ipam = &request["ipam"];
+        if self.network.metadata.origin != Origin::Other && ipam["type"] == "host-local" && ipam["args"].is_null() {
+            request["ipam"]["args"] = json!({STABLE_ADDRESSES: true});
+        }
     }
 
     /// Calls ADD of all plugins and returns the last result. If a plugin fails, calls DEL of that plugin and all
@@ -136,7 +149,12 @@ impl<'a> PluginChain<'a> {
     fn del(&self, plugins: &[Plugin], prev_result: Option<&Object>) -> Vec<Error> {
         // DEL receives `prevResult` only since CNI 0.4.0.
         let prev_result = if self.version >= Version::V0_4_0 { prev_result } else { None };
-        plugins.iter().rev().filter_map(|plugin| self.call(Command::Del.as_str(), plugin, prev_result).err()).collect()
+        let errors = plugins.iter().rev().filter_map(|plugin| {
+            let mut request = self.request(plugin, prev_result);
+            self.enable_stable_addresses(&mut request);
+            self.send(Command::Del.as_str(), plugin, &request).err()
+        });
+        errors.collect()
     }
 
     /// Calls CHECK of all plugins. Returns `false` without a call if the network has `disableCheck`.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cni::Error;
 use cni::json::{Json, same_key};
+use cni::{Error, STABLE_ADDRESSES};
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::{CNM, CREATED_BY, DOCKER_ID, PODMAN_ID};
 use libcni::plugin_kind::PluginKind;
@@ -73,9 +73,12 @@ impl Conflist {
         NetworkConfig::from_saved(&self.to_bytes(), config_dir)
     }
 
-    /// Whether two lists have the same plugins with the same keys.
+    /// Whether two lists have the same plugins with the same keys. It does not matter whether
+    /// `ipam.args.stableAddresses` is spelled out.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
-        self.json["plugins"] == other.json["plugins"]
+        let mut lists = [self.clone(), other.clone()];
+        lists.iter_mut().for_each(Self::enable_stable_addresses);
+        lists[0].json["plugins"] == lists[1].json["plugins"]
     }
 
     /// Whether the main plugin has an IPAM plugin, which gives the containers addresses.
@@ -101,6 +104,16 @@ impl Conflist {
         // CRI-O calls GC when it starts, and lists only its own containers as valid. Without `disableGC`, that would
         // disconnect the containers of all other runtimes.
         self.json["disableGC"] = json!(true);
+        self.enable_stable_addresses();
+    }
+
+    /// Makes `host-local` give a restarted container its earlier address, also if a runtime such as nerdctl reads the
+    /// network's file itself.
+    fn enable_stable_addresses(&mut self) {
+        let ipam = &self.main_plugin()["ipam"];
+        if kind_of(ipam) == PluginKind::HostLocal && ipam["args"].is_null() {
+            self.main_plugin_mut()["ipam"]["args"] = json!({STABLE_ADDRESSES: true});
+        }
     }
 
     /// Records podman's id of the network, and the user's `options` for `cnm network inspect`.

@@ -1,5 +1,6 @@
 //! Connecting containers to networks, and disconnecting them.
 
+mod addresses;
 mod connect;
 mod containers;
 mod runtimes;

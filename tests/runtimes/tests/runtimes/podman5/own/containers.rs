@@ -1,5 +1,7 @@
 //! Containers on networks of cnm's drivers.
 
+use std::net::IpAddr;
+
 use cnm_runtime_tests::Podman;
 use cnm_tests::{Host, OUTSIDE, Root, UPLINK, eventually};
 use serde_json::json;
@@ -236,4 +238,32 @@ fn containers_start_and_stop_at_the_same_time() {
     }
     podman.assert_unchanged(&before);
     podman.assert_no_processes(&[]);
+}
+
+#[test]
+fn a_restarted_or_replaced_container_keeps_its_addresses() {
+    let podman = Podman::with_netavark(Box::new(Host::with_root(&Root::with_podman())));
+    let _outside = podman.outside();
+    podman.command("network create -d cnm-bridge --ipv6 web");
+    podman.command("network create -d cnm-macvlan -o parent=uplink --subnet 10.89.69.0/24 lan");
+    podman.command("network create -d overlay --subnet 10.94.0.0/16 shop");
+    let options = "--network web --network lan --network shop --stop-timeout 0";
+    let addresses = || {
+        let keys = [("web", "IPAddress"), ("web", "GlobalIPv6Address"), ("lan", "IPAddress"), ("shop", "IPAddress")];
+        let networks = &podman.inspect("api")["NetworkSettings"]["Networks"];
+        keys.map(|(network, key)| networks[network][key].as_str().expect("an address").parse::<IpAddr>().unwrap())
+    };
+    podman.run_container("api", options);
+    let earlier = addresses();
+
+    podman.command("restart api");
+    assert_eq!(addresses(), earlier, "after a restart");
+    podman.command("stop api");
+    podman.run_container("other", options);
+    podman.command("start api");
+    assert_eq!(addresses(), earlier, "after stop and start");
+    podman.run_container("api", &format!("--replace {options}"));
+    assert_eq!(addresses(), earlier, "after a replacement");
+    podman.remove_container("api");
+    podman.remove_container("other");
 }
