@@ -22,10 +22,10 @@ use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
 use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
-use crate::api;
 use crate::clean_up::{disconnect, find_saved, is_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{command, complete, with_subnet};
+use crate::{api, requester};
 
 /// The IPv6 subnet that an error message suggests if the user has given none.
 const IPV6_EXAMPLE: &str = "fd00:94::/64";
@@ -47,7 +47,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
     Ok(json!({"PoolID": subnet, "Pool": subnet}))
 }
 
-/// `RequestAddress`: reserves an address for a container.
+/// `RequestAddress`: reserves an address for a container, if possible the address that the container had before.
 ///
 /// # Errors
 /// If no address is free, or another container has the requested one.
@@ -84,6 +84,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Some(address) = requested {
         disconnect_earlier_holder(runtime, &network, address)?;
     }
+    let (identity, request_kind) = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     // If a `ReleaseAddress` call was lost, the address is still reserved under a placeholder container id. Releasing it
     // is safe: if two containers start with the same address, `Join` refuses the second.
@@ -98,7 +99,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Docker asks for IPv4 and IPv6 addresses separately.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
-    let result = HostLocal.add(&reservation.with_ipam(ipam))?;
+    let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
     let address = address.ok_or_else(|| Error::internal(format!("host-local has returned no address in {subnet}")))?;
     Ok(json!({"Address": with_prefix(address, subnet)}))

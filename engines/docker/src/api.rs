@@ -1,6 +1,7 @@
 //! Queries Docker's API for networks and containers, because Docker's calls to the driver do not include their names.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use ipnet::IpNet;
 use networks::trace::{EngineContainer, processes_named};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::http;
 use crate::messages::parse;
@@ -100,6 +102,22 @@ pub(crate) struct PortBinding {
     pub(crate) host_port: String,
 }
 
+/// An entry in Docker's list of containers.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ContainerSummary {
+    pub(crate) id: String,
+    /// The container's name as `/NAME`, and a `/CONTAINER/ALIAS` for each `--link` to the container.
+    names: Vec<String>,
+}
+
+impl ContainerSummary {
+    /// Returns the container's name, without the leading slash.
+    pub(crate) fn name(&self) -> &str {
+        self.names.iter().map(|name| name.trim_start_matches('/')).find(|name| !name.contains('/')).unwrap_or_default()
+    }
+}
+
 impl NetworkInfo {
     /// Returns the name of the container that has the endpoint `id`, or `None` if Docker does not know the endpoint.
     pub(crate) fn container_name(&self, id: &str) -> Option<&str> {
@@ -129,22 +147,43 @@ pub(crate) fn container(name: &str, timeout: Duration) -> Result<Option<Containe
 /// # Errors
 /// If Docker does not answer in time.
 pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Summary {
-        id: String,
-    }
-
     let mut containers = Vec::new();
     if processes_named("dockerd").is_empty() {
         return Ok(containers);
     }
-    for Summary { id } in get::<Vec<Summary>>("/containers/json", TIMEOUT)?.unwrap_or_default() {
+    for ContainerSummary { id, .. } in get::<Vec<ContainerSummary>>("/containers/json", TIMEOUT)?.unwrap_or_default() {
         if let Some(ContainerInfo { name, state, .. }) = container(&id, TIMEOUT)? {
             containers.push(EngineContainer { id, name: name.trim_start_matches('/').to_owned(), pid: state.pid });
         }
     }
     Ok(containers)
+}
+
+/// Lists the newest `limit` containers of a network that do not run, which includes the starting containers. `network`
+/// has the network's name and id, because a container may refer to either.
+///
+/// # Errors
+/// If Docker does not answer in time.
+pub(crate) fn stopped_containers(
+    network: [&str; 2],
+    limit: usize,
+    timeout: Duration,
+) -> Result<Vec<ContainerSummary>, Error> {
+    let filters = json!({"network": network, "status": ["created", "exited", "restarting"]}).to_string();
+    let filters: String = filters.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
+}
+
+/// Whether Docker responds in time to the inspection of a container. It does not while it connects the container.
+pub(crate) fn is_unlocked(id: &str, timeout: Duration) -> bool {
+    http::send_get(SOCKET, &format!("/containers/{id}/json"), timeout)
+        .and_then(|mut connection| connection.read_exact(&mut [0]))
+        .is_ok()
+}
+
+/// Waits until Docker's API responds, or until dockerd exits.
+pub(crate) fn wait_until_started() {
+    let _any_response = network("none", LONG_TIMEOUT);
 }
 
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cni::Error;
+use host_local::Identity;
 use ipnet::IpNet;
 use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
 use libcni::configuration::NetworkConfig;
@@ -109,13 +110,16 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
         return Ok(());
     }
 
+    let identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
+    let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
+
     // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
     // Save the attachment last. As long as its file lacks the container's names, `cnm check` knows that this update is
     // unfinished: it waits for the update, or repeats it if this process is killed.
-    runtime.cache.write(&attachment).and(repaired)
+    runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
 
 /// Adds the addresses of `--link-local-ip`. Docker adds them only to interfaces that it moves into the container

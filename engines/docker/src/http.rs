@@ -42,11 +42,16 @@ pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::R
 /// # Errors
 /// If the server does not answer within the timeout, or with an error.
 pub(crate) fn get(socket: &str, path: &str, timeout: Duration) -> io::Result<Option<Value>> {
+    parse_answer(&mut BufReader::new(send_get(socket, path, timeout)?))
+}
+
+/// Sends a GET request for `path` to a Unix socket. Returns the connection from which the response can be read.
+pub(crate) fn send_get(socket: &str, path: &str, timeout: Duration) -> io::Result<UnixStream> {
     let mut connection = UnixStream::connect(socket)?;
     connection.set_read_timeout(Some(timeout))?;
     // Use HTTP 1.0, so that the body is not chunked and ends when the server closes the connection.
     connection.write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes())?;
-    parse_answer(&mut BufReader::new(connection))
+    Ok(connection)
 }
 
 pub(crate) fn parse_answer(reader: &mut impl BufRead) -> io::Result<Option<Value>> {

@@ -19,6 +19,7 @@ mod endpoint;
 mod http;
 mod messages;
 mod network;
+mod requester;
 #[cfg(test)]
 mod tests;
 
@@ -65,6 +66,9 @@ fn serve() -> Result<(), Error> {
     // Block signals, so that Ctrl-C or systemd ends only the running plugin, and the driver can still roll back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
+    // A starting dockerd activates the driver, then restarts containers, and only then serves its API. The mark keeps
+    // the calls for these containers from waiting for the API.
+    let start_mark = if call == "Plugin.Activate" { system::lock::mark_docker_starting() } else { None };
     let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
     if let Err(error) = &answer {
         eprintln!("{call}: {error}");
@@ -74,7 +78,11 @@ fn serve() -> Result<(), Error> {
     // Docker reads `Err` from network drivers, and `Error` from IPAM drivers.
     let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
     http::write_answer(&connection, &answer).map_err(failed)?;
-    if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
+    let finished = if is_done { finish(&runtime, &call, &request) } else { Ok(()) };
+    if start_mark.is_some() {
+        api::wait_until_started();
+    }
+    finished
 }
 
 /// Adds the advice to set up a cluster to an error of `docker network create`, if this host is not in a cluster.

@@ -3,8 +3,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{container, http};
+use super::{container, http, requester};
+use host_local::{Identity, RequestKind};
 use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
 use networks::store::docker::DockerNetwork;
 
@@ -93,4 +95,13 @@ fn a_network_leaves_routes_and_ports_to_docker() {
     assert!(
         metadata.origin == libcni::metadata::Origin::Docker && metadata.id == "568b8f" && metadata.options.len() == 1
     );
+}
+
+#[test]
+fn the_name_that_docker_29_passes_identifies_the_container() {
+    let conflist = br#"{"cniVersion": "1.0.0", "name": "shop", "plugins": [{"type": "vxlan-overlay"}]}"#;
+    let network = NetworkConfig::from_saved(conflist, Path::new("/nonexistent")).unwrap();
+    let call = json!({"PoolID": "10.94.0.0/16", "Address": "", "Options": {"com.docker.network.endpoint.name": "api"}});
+    let identified = requester::identify(&network, &super::parse(&call).unwrap()).unwrap();
+    assert_eq!(identified, (Identity::new("", "api"), RequestKind::Named));
 }

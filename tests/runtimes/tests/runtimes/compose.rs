@@ -57,6 +57,10 @@ pub(crate) fn check_project<H: Deref<Target = Host>>(
     }
     assert_eq!(find(&compose, "web", "proxy", 1)[0].to_string(), "10.94.77.9");
 
+    let earlier_addresses = find(&compose, "proxy", "www", 1);
+    compose.command("up --detach --force-recreate");
+    assert_eq!(find(&compose, "proxy", "www", 1), earlier_addresses, "a recreated container keeps its address");
+
     for command in ["up --detach --scale web=3", "restart"] {
         compose.command(command);
         let proxy = container("app-proxy-1");

@@ -1,5 +1,6 @@
 //! Overlays as networks of Docker, without Swarm. The tests start Docker seldom, because that takes long.
 
+mod addresses;
 mod compose;
 mod dns;
 mod dns_comparison;

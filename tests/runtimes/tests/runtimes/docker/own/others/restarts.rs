@@ -1,5 +1,7 @@
 //! Containers keep running, or start again, when Docker or the host is restarted.
 
+use std::collections::BTreeSet;
+
 use cnm_runtime_tests::Docker;
 use cnm_tests::{Host, Root, eventually};
 
@@ -68,9 +70,13 @@ fn containers_survive_restarts() {
     assert_eq!(docker.command("inspect --format {{.State.Pid}} one"), before, "the container goes on");
     assert_connected(&docker, "Docker was killed, and containers went on");
 
+    // Docker before version 29 does not say which container it restarts, so the two may exchange their addresses.
+    let addresses = || BTreeSet::from(["one", "two"].map(|name| address(&docker, name)));
+    let earlier_addresses = addresses();
     docker.shell(POWER_FAILURE);
     docker.start_daemon("");
     assert_connected(&docker, "the host was switched off");
+    assert_eq!(addresses(), earlier_addresses);
 
     docker.stop_driver();
     assert_reaches(&docker.container("one"), address(&docker, "two"));
