@@ -8,6 +8,7 @@ mod isolation;
 mod moved;
 mod mtu;
 mod publish;
+mod reverse_proxy;
 mod same_configuration;
 mod throughput;
 mod traffic;

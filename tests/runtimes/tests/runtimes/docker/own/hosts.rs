@@ -46,11 +46,18 @@ fn the_same_command_on_each_host_creates_one_network() {
             _ => "10.94.2.1",
         };
         let aliases = format!("--network-alias all-{name} --network-alias web");
-        docker.run_container(name, &format!("--network shop {aliases} --dns {server} -p 8080:80 -p 8080:80/udp"))
+        // An unhealthy container must stay in DNS responses.
+        let health = if name == "web2" { "--health-cmd false --health-interval 2s --health-retries 1" } else { "" };
+        let ports = "-p 8080:80 -p 8080:80/udp";
+        docker.run_container(name, &format!("--network shop {aliases} --dns {server} {ports} {health}"))
     };
     let containers: Vec<Sandbox> = hosts.iter().map(run).collect();
     let addresses: Vec<(&str, IpAddr)> =
         hosts.iter().map(|(name, docker)| (name.as_str(), address(docker, name))).collect();
+    eventually("web2 is unhealthy", || match hosts[1].1.command("inspect --format {{.State.Health.Status}} web2") {
+        status if status == "unhealthy" => Ok(()),
+        status => Err(status),
+    });
     let echo: Vec<_> = containers.iter().map(|container| container.echo_on(80)).collect();
     for (container, (own, docker)) in containers.iter().zip(&hosts) {
         for (other, address) in addresses.iter().filter(|(other, _)| other != own) {
@@ -62,6 +69,8 @@ fn the_same_command_on_each_host_creates_one_network() {
             assert_finds(docker, own, "tasks.web", *address);
         }
     }
+    let replicas = hosts[0].1.command("exec web1 nslookup -type=a web");
+    assert_eq!(replicas.matches("Address: 10.94.").count(), 1, "Docker lists only the local replica: {replicas}");
     let (first, last) = (cluster.host(1), cluster.host(3));
     let target = last.vtep(Family::V4).to_string();
     let _ = assert_answers(first, (&target, 8080));

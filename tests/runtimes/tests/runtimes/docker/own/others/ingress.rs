@@ -29,6 +29,13 @@ fn assert_first_host_answers(cluster: &Cluster, containers: &[(&str, Sandbox)]) 
         assert_reaches(sandbox, port, false, name);
     }
     assert_reaches(cluster.outside(), port, true, local);
+
+    // The overlay has no IPv6, so only `docker-proxy` on a container's own host accepts IPv6 clients. It connects to
+    // the container from the gateway of `docker_gwbridge`.
+    let ipv6_port = |host| SocketAddr::new(cluster.host(host).address(Family::V6, 0), 8080);
+    assert_reaches(cluster.outside(), ipv6_port(1), false, &format!("{local} 172."));
+    let answer = ask(cluster.outside(), ipv6_port(3), false);
+    assert!(answer.contains("refused"), "{answer}");
 }
 
 #[test]
