@@ -22,7 +22,7 @@ use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
 use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
-use crate::clean_up::{disconnect, find_saved, is_endpoint};
+use crate::clean_up::{disconnect, disconnect_ended, find_saved, is_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
 use crate::network::{command, complete, with_subnet};
 use crate::{api, requester};
@@ -83,6 +83,13 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     let network = complete(runtime, network)?;
     if let Some(address) = requested {
         disconnect_earlier_holder(runtime, &network, address)?;
+    }
+    // After a crash, dockerd deletes old namespaces without calling the driver, some of them only after
+    // `Plugin.Activate`. Free their addresses, so that the restarted containers get them back.
+    if system::lock::is_docker_starting()
+        && let Err(error) = disconnect_ended(runtime, &network)
+    {
+        eprintln!("{error}");
     }
     let (identity, request_kind) = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use cni::Error;
-use libcni::cache::{Attachment, attached_to};
+use libcni::cache::{Attachment, STARTING_UNTIL, attached_to};
 use libcni::configuration::NetworkConfig;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::detach;
@@ -49,6 +49,21 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         saved::delete_endpoints(&network.metadata.id, |id| {
             connected.iter().all(|attachment| attachment.container_id != id)
         })?;
+    }
+    Ok(())
+}
+
+/// Disconnects a network's endpoints whose namespaces are deleted. Unlike [`clean_up`], this is safe while Docker
+/// starts containers.
+pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
+    for attachment in runtime.attachments_to(&network.name)? {
+        // Before Docker 27, a starting container has no namespace yet.
+        if is_endpoint(network, &attachment)
+            && !attachment.capabilities.contains_key(STARTING_UNTIL)
+            && !named_netns::is_namespace(Path::new(&attachment.netns))
+        {
+            disconnect(runtime, network, &attachment)?;
+        }
     }
     Ok(())
 }

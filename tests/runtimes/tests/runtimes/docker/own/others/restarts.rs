@@ -53,6 +53,9 @@ fn containers_survive_restarts() {
         let _ = docker.run_container(name, &format!("--network shop --restart always {options}"));
     }
     assert_connected(&docker, "the containers run");
+    // Docker before version 29 does not say which container it restarts, so the two may exchange their addresses.
+    let addresses = || BTreeSet::from(["one", "two"].map(|name| address(&docker, name)));
+    let earlier_addresses = addresses();
 
     docker.stop_daemon("TERM");
     docker.start_daemon("");
@@ -62,6 +65,7 @@ fn containers_survive_restarts() {
     docker.stop_daemon("KILL");
     docker.start_daemon("");
     assert_connected(&docker, "Docker was killed");
+    assert_eq!(addresses(), earlier_addresses);
     assert_ne!(docker.command("inspect --format {{.State.Pid}} one"), before, "Docker has started the container again");
 
     let before = docker.command("inspect --format {{.State.Pid}} one");
@@ -70,9 +74,6 @@ fn containers_survive_restarts() {
     assert_eq!(docker.command("inspect --format {{.State.Pid}} one"), before, "the container goes on");
     assert_connected(&docker, "Docker was killed, and containers went on");
 
-    // Docker before version 29 does not say which container it restarts, so the two may exchange their addresses.
-    let addresses = || BTreeSet::from(["one", "two"].map(|name| address(&docker, name)));
-    let earlier_addresses = addresses();
     docker.shell(POWER_FAILURE);
     docker.start_daemon("");
     assert_connected(&docker, "the host was switched off");
