@@ -33,7 +33,7 @@ use state::StateDirectory;
 /// Pause between two attempts to find the address of this host.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the agent until SIGTERM. The entries in the kernel stay, so the containers remain connected.
+/// Runs the agent until SIGTERM. Its FDB and neighbour entries stay in the kernel, so the containers remain connected.
 ///
 /// The agent reads the configuration file `config`, and listens on `socket` for the plugin and `cnm overlay`. `state`
 /// is the directory for what must survive a restart.

@@ -192,7 +192,7 @@ impl fmt::Debug for Config {
     }
 }
 
-/// Describes a TOML error with its line and column. The parser's own text would repeat the line, which may hold a key.
+/// Describes a TOML error by line and column. The parser's own message quotes the line, which may reveal a secret key.
 fn describe(error: &toml::de::Error, text: &str) -> anyhow::Error {
     let reason = hide_keys(error.message());
     let Some((before, after)) = error.span().and_then(|span| text.split_at_checked(span.start)) else {

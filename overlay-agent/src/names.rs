@@ -109,7 +109,7 @@ fn start_watch(changed: Arc<Notify>) -> io::Result<()> {
     // Plugins replace a file by renaming a temporary file, so watch for IN_MOVED_TO instead of writes.
     inotify.add_watch(&directory.networks(), AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_DELETE)?;
 
-    // A thread, because tokio cannot wait for an inotify descriptor without unsafe code.
+    // Use a thread, because tokio cannot wait for an inotify descriptor without unsafe code.
     std::thread::spawn(move || {
         while matches!(inotify.read_events(), Ok(_) | Err(Errno::EINTR)) {
             changed.notify_one();

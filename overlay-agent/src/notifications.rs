@@ -64,7 +64,7 @@ impl Notifications {
         Self { is_urgent, ..self }
     }
 
-    /// Waits until something relevant has changed, and a moment for further changes. Cancel safe.
+    /// Waits for a relevant notification, and returns it with any that follow within a millisecond. Cancel safe.
     pub async fn changed(&mut self) -> io::Result<Received> {
         while self.received == Received::default() {
             self.receive().await?;
@@ -90,7 +90,6 @@ impl Notifications {
         take(&mut self.received)
     }
 
-    /// Waits for a datagram.
     async fn receive(&mut self) -> io::Result<()> {
         match self.socket.receive().await {
             Ok(datagram) if (self.is_relevant)(&datagram) => self.received.datagrams.push(datagram),

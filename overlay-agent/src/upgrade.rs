@@ -1,10 +1,7 @@
-//! Compatibility with agents before 0.2.0, both as other members of the cluster and as the previous process on this
-//! host.
+//! Compatibility with agents before 0.2.0, both on other hosts and as the previous process on this host.
 //!
-//! Agents of 0.1.0-beta send no id, no version and no claims. The fields that they omit have `#[serde(default)]`.
-//!
-//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
-//! addresses.
+//! Agents of 0.1.0-beta send no id and no version, and do not reserve their host subnet (the range from which a host
+//! assigns addresses). The fields that they omit have `#[serde(default)]`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -47,7 +44,7 @@ pub(crate) fn migrate_firewall(firewall: &mut HostFirewall) -> Result<(), Kernel
     firewall.upgrade_overlays()
 }
 
-/// Migrates the DNS names of containers on other hosts, for which 0.1.0-beta has one file for each network.
+/// Converts the DNS names of remote containers from 0.1.0-beta's one file per network to one file per host.
 pub(crate) fn migrate_dns_names(directory: &dns::Directory) -> io::Result<()> {
     directory.migrate_remote_names().map_err(io::Error::other)
 }

@@ -1,4 +1,4 @@
-//! Connects the main loop with the WireGuard tunnels to other hosts.
+//! Keeps the WireGuard peers in sync with the cluster's hosts, and refuses encrypted networks if WireGuard is unusable.
 
 use std::net::{IpAddr, SocketAddr};
 

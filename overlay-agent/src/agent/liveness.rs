@@ -26,7 +26,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Liveness {
     pings: JoinSet<Probe>,
-    /// The hosts to which `pings` are sent.
     pinged: BTreeSet<SocketAddr>,
 }
 

@@ -31,7 +31,6 @@ pub(super) trait Machine {
     async fn find_address(&self, config: &Config) -> anyhow::Result<IpAddr>;
     /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
-    /// Whether `address` is assigned to this host.
     fn has_address(&self, address: IpAddr) -> bool;
     /// Opens the WireGuard device. See [`Encryption::open`].
     fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption;
@@ -53,7 +52,6 @@ pub(super) trait Machine {
     fn probe_sockets(&self) -> Arc<dyn ProbeSockets>;
 }
 
-/// The real host on which this process runs.
 pub(super) struct RealMachine;
 
 #[async_trait(?Send)]

@@ -1,8 +1,5 @@
 //! The agent's main loop: reacts to netlink notifications, gossip, requests, signals and timers, and keeps the kernel
 //! in sync with the cluster.
-//!
-//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
-//! addresses.
 
 mod requests;
 
@@ -32,7 +29,7 @@ use crate::probe::port_test;
 use crate::probe::sockets::ProbeSockets;
 use crate::problem::{Problem, network_problem};
 
-/// How often the kernel is compared with the cluster, even if no change was reported.
+/// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the agent updates the WireGuard peers, and the round-trip times by which the resolver sorts addresses.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,16 +50,16 @@ pub(super) enum Exit {
     BehindNat,
 }
 
-/// The work that an event needs.
+/// What the main loop must do after an event.
 enum Work {
     Nothing,
     /// Advertise the published ports of this host's containers.
     LocalPorts,
-    /// Advertise the containers of this host, after these notifications of the kernel.
+    /// Advertise the changes of local containers that these netlink notifications report.
     LocalEndpoints(Received),
-    /// Write the entries for these changed containers of other hosts.
+    /// Write the kernel entries and DNS names for these changed containers of other hosts.
     RemoteEndpoints(EndpointChanges),
-    /// Compare the kernel with the cluster.
+    /// Read all local containers again, and update the kernel entries and DNS names for all remote containers.
     Everything,
     Exit(Exit),
 }
@@ -159,7 +156,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Saves the state, replaces the tunnel addresses that the host has lost, and requests a full update.
+    /// Saves the state, replaces VXLAN source addresses that the host does not have, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.outside.ip();
@@ -268,7 +265,6 @@ impl<'a> Agent<'a> {
         Ok(None)
     }
 
-    /// Collects the current problems from all parts of the agent.
     fn problems(&self) -> Vec<Problem> {
         let mut problems = self.cluster.problems();
         problems.extend(self.paths.problems(&self.dataplane.local, self.cluster.members()));
@@ -306,7 +302,6 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// Writes new problems to the log.
     fn log_problems(&mut self) {
         let problems = BTreeSet::from_iter(self.problems());
         for problem in problems.difference(&self.logged) {

@@ -30,9 +30,9 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
-    /// The plugin's latest `Check` request for each network with `ingress`, kept until the agent has read this host's
-    /// networks from the kernel. The links do not show the option `ingress`. So if ADD ran before the agent's first
-    /// start, only the request from a later CHECK or STATUS reveals the option.
+    /// The plugin's latest request for each network with the option `ingress`, kept until the agent has read this
+    /// host's networks from the kernel. The kernel does not show that option. So for containers that were connected
+    /// before the agent's first start, the agent learns it only from a later CHECK or STATUS.
     pub(super) ingress_checks: BTreeMap<Vni, Check>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
@@ -40,7 +40,7 @@ pub(super) struct Process {
     pub(super) names_changed: Arc<Notify>,
     /// The address that this host had before, and when it changed.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
-    /// The original source addresses of VXLAN devices, which the agent has replaced because the host lost them.
+    /// The original source address of each VXLAN device whose address the agent has replaced because the host lost it.
     pub(super) tunnel_addresses: TunnelAddresses,
 }
 

@@ -61,11 +61,8 @@ pub(crate) struct StateDirectory {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum StateFile {
-    /// The host's id.
     Id,
-    /// The other hosts.
     Hosts,
-    /// The networks of the cluster.
     Networks,
     /// The configured seeds (hosts to contact first) that are known to have been cluster members.
     Seeds,
@@ -84,7 +81,7 @@ enum Location {
 /// The content of a file `VNI.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
-    /// The claim itself, which a restarted agent advertises again.
+    /// This host's reserved address ranges and network settings, which a restarted agent advertises again.
     own: OwnClaim,
     /// The address ranges and gateways that ADD uses while the agent is not running. `None` until the reservation of a
     /// range has taken effect.
@@ -142,7 +139,6 @@ impl StateDirectory {
         state
     }
 
-    /// Returns the saved state with which the [`Cluster`] starts.
     pub(crate) fn persistent_state(&self) -> PersistentState {
         let claims = self.claims.iter().map(|(vni, saved)| (*vni, saved.own.clone())).collect();
         PersistentState {
@@ -161,8 +157,7 @@ impl StateDirectory {
         removed
     }
 
-    /// Saves this host's changed claims (reservations of host subnets), and deletes the files of claims that have
-    /// ended.
+    /// Saves this host's changed reservations of address ranges, and deletes the files of released reservations.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
         let ended: Vec<Vni> = self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
         ended.into_iter().for_each(|vni| self.delete_claim(vni));
@@ -211,8 +206,7 @@ impl StateDirectory {
         }
     }
 
-    /// Writes the files that the state directory lacks, because earlier writes have failed or the directory was
-    /// deleted.
+    /// Writes the files that the state directory lacks after a failed write, or after the directory was deleted.
     pub(crate) fn retry(&mut self) {
         // The agent never deletes the file `id`. If it is missing, the whole directory was deleted.
         if self.is_lost(StateFile::Id) {
@@ -229,7 +223,7 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // If the fallback copy exists and the write error is already reported, try only the state directory.
+            // `save` also records the error and writes a copy to the fallback directory. Skip it if both are done.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {

@@ -51,8 +51,7 @@ impl PendingRequest {
 pub struct Server {
     requests: mpsc::Receiver<PendingRequest>,
     client: Client,
-    /// Locked while this process lives, because two agents on one host would overwrite each other's entries in the
-    /// kernel.
+    /// Locked while this process lives, because two agents on one host would overwrite each other's kernel entries.
     _lock: File,
 }
 

@@ -20,8 +20,7 @@ pub(crate) fn without_cluster(problems: Vec<Problem>) -> Status {
     Status { version, firewall_layout: FIREWALL_LAYOUT, problems, ..Status::default() }
 }
 
-/// Collects the whole status except the round trip times. `own_name` is the name of this host, `local` are its
-/// networks.
+/// Collects the status without the round-trip times. `own_name` and `local` are this host's name and networks.
 pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, problems: Vec<Problem>) -> Status {
     let mut hosts = list_hosts(members, local);
     distinguish_names(&mut hosts, own_name);
@@ -92,8 +91,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
     up.chain(down).collect()
 }
 
-/// Returns how much of the container traffic to another host is encrypted, or `None` if the hosts have no network in
-/// common.
+/// Returns whether all, some or none of the networks shared with `host` are encrypted. `None` if no network is shared.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
     // A network is encrypted if its VTEP is a WireGuard address, which `is_tunnel_address` tests.

@@ -25,7 +25,7 @@ const RELAY_TIME: Duration = Duration::from_millis(1300);
 /// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
 
-/// The decision about a [`Check`].
+/// The agent's decision whether this host may use a network, for which the plugin asks with a [`Check`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
     /// The decision depends on other hosts: ask again when something has changed.
@@ -105,8 +105,8 @@ pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Du
     None
 }
 
-/// Decides on a request after this host has announced which address ranges (host subnets) it wants. An ADD is pending
-/// until this host may use the ranges, and they have a free address.
+/// Decides on the plugin's `check` after this host has announced which address ranges (host subnets) it wants. An ADD
+/// is pending until this host may use the ranges, and they have a free address.
 pub(super) fn decide(
     check: &Check,
     members: &Members,
@@ -118,7 +118,7 @@ pub(super) fn decide(
         // No container is being connected, so no free address is needed.
         subnets if !check.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(check.vni, usage) => Admission::Accepted(Some(subnets)),
-        // No subnet is divided between the hosts, so there is no reservation to wait for.
+        // Without `host_prefixes`, the agent chooses no address range for this host, so there is nothing to wait for.
         _ if check.host_prefixes.is_empty() => Admission::Accepted(None),
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {

@@ -1,9 +1,9 @@
-//! The catalog: for each name, the cluster's definition of the overlay or a record of its removal. A definition
-//! consists of the subnets and the options that must be the same on all hosts.
+//! The catalog: the replicated list of the cluster's overlays. Each entry has a network's definition (the subnets and
+//! options that must be the same on all hosts), or records that the network was removed.
 //!
 //! Every host stores all entries and may write any of them. If two entries have the same name, the higher `revision`
-//! wins. Each change raises the revision by a step of its own size. So if two hosts change an entry without seeing each
-//! other, replacing a network wins over joining it, and joining wins over removing.
+//! wins. Removing a network adds 1 to the revision, joining it adds 2, and replacing it adds at least 10,000. So if two
+//! hosts change an entry without seeing each other, replacing wins over joining, and joining wins over removing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,17 +14,18 @@ use serde::{Deserialize, Serialize};
 use crate::clock::{CLAIM_LIFETIME, unix_time};
 use crate::host::HostId;
 
-/// How many removals are kept, however old they are.
+/// The maximum number of removed networks that the catalog remembers. These entries do not expire with time.
 const MAX_REMOVALS: usize = 500;
 
 /// The latest definition or removal of each network, by the network's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog(pub(super) BTreeMap<String, Entry>);
 
-/// The definition or removal of one network. Of two entries, the greater one wins, so the order of the fields matters.
+/// One network's settings or its removal. The derived `Ord` picks the winner of two entries, so field order matters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// 0 until the writing host has met another host, so that a newcomer's entry loses to the cluster's entry.
+    /// Rises with each change; the higher revision wins. It stays 0 on a host that has never met another host, so that
+    /// such a host cannot overwrite the entries of a cluster that it joins.
     #[serde(rename = "changed")]
     pub(super) revision: u64,
     /// When the entry was written (Unix time). Of two entries with the same revision, the older one wins.
@@ -35,16 +36,14 @@ pub(super) struct Entry {
     pub(super) removal: Option<Removal>,
 }
 
-/// The details of a network's removal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
     pub(super) network: OverlayDefinition,
-    /// The members that may still have had the network. For 30 days, they may put it back into the catalog.
+    /// The hosts that may still have had the network when it was removed. For 30 days, they may undo the removal.
     pub(super) exempt: BTreeSet<HostId>,
 }
 
-/// A change of an entry.
 pub(super) enum Edit {
     /// A host has removed the network.
     Remove(Removal),
@@ -55,27 +54,28 @@ pub(super) enum Edit {
 }
 
 impl Entry {
-    /// Returns the definition, if `network create` of a current version has written it. Any other entry may be stale.
+    /// Returns the network's settings if `network create` of 0.4.0 or later wrote them. Other entries may be stale.
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
 
-    /// Whether this entry is a removal that also applies to `network` on `host`, although that host has not removed it.
+    /// Whether the cluster has removed this network, and `host` must therefore give up its own copy, `network`.
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed)), removal: Some(removal), .. } = self else { return false };
-        // COMPAT(0.3.0): that version reports no `created`, and cannot undo this entry, so its exemption does not end.
+        // A host in `exempt` normally has 30 days to undo the removal.
+        // COMPAT(0.3.0): that version cannot undo a removal, so it gets no deadline. Its networks lack `created`.
         let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
         let is_exempt = is_in_time && host.is_some_and(|id| removal.exempt.contains(&id));
         network.is_from_command() && network.created.unwrap_or_default() < *removed && !is_exempt
     }
 
-    /// Applies a change, and raises the revision.
     pub(super) fn apply(&mut self, edit: Edit) {
         self.written = Some(Reverse(unix_time()));
         self.revision = match edit {
             Edit::Remove(_) => self.revision.saturating_add(1),
             Edit::Join(_) => self.revision.saturating_add(2),
-            // The step is larger than the joins of all hosts together. The time decides between two replacements.
+            // A replacement must win even if all other hosts join concurrently, adding 2 each. The Unix time makes the
+            // later of two replacements win.
             Edit::Replace(_) => self.revision.saturating_add(10_000).max(unix_time()),
         };
         (self.network, self.removal) = match edit {
@@ -99,8 +99,9 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): that version gives the highest revision to a network that its host had before it joined.
-            // Such a network has no `version`. Keep the cluster's definition, which wins if the revisions are equal.
+            // COMPAT(0.3.0): when a host with that version joins, its existing networks (which have no `version`) get
+            // the highest revision. They must not overwrite the cluster's settings, so copy only the revision. With
+            // equal revisions, this host's entry wins.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned
@@ -113,7 +114,8 @@ impl Catalog {
             }
         }
 
-        // A removal on a host that was alone must not affect a cluster that the host joins later.
+        // Drop the removals that a host made before it met any other host (revision 0). They must not remove networks
+        // from a cluster that the host joins later.
         self.0.retain(|_, entry| entry.network.is_some() || entry.revision > 0);
         let removals = self.0.iter().filter(|(_, entry)| entry.network.is_none());
         let newest_first: BTreeSet<_> =

@@ -1,8 +1,9 @@
-//! Decides what an overlay is. ADD, `network create` and `cnm status` all use this decision.
+//! Decides which subnets and options of an overlay are valid for the whole cluster: the overlay's "definition". ADD,
+//! `network create` and `cnm status` compare this host's settings with the definition.
 //!
-//! Each host that has an overlay advertises its "copy": its own subnets and options. The cluster's definition is the
-//! entry that `network create` has written to the catalog, the list of networks that all hosts replicate. Hand-written
-//! files and older versions write no reliable entry. Only for them, and just after a removal, the copies vote.
+//! Normally, `network create` has written the definition to the catalog, the list of networks that all hosts replicate.
+//! The catalog is unreliable for hand-written configuration files, for older versions, and just after a removal. The
+//! definition is then chosen by a vote among the "copies": the settings that each host advertises for the overlay.
 
 use std::cmp::Reverse;
 
@@ -18,9 +19,10 @@ pub(super) struct Decision<'a> {
     /// `None` if the cluster has no overlay with this name.
     pub(super) definition: Option<OverlayDefinition>,
     pub(super) own: Option<HostCopy<'a>>,
-    /// The copies of the other hosts, including hosts that are down, but without copies of a removed network.
+    /// Each other host's settings for the overlay, even if the host is down. Omits hosts that must remove the overlay.
     pub(super) others: Vec<HostCopy<'a>>,
-    /// Whether this host may change the definition, because it has or has removed a copy that agrees with it.
+    /// Whether this host may change the cluster's settings for the overlay. It may if its own settings are compatible
+    /// with them, or were compatible when it removed the overlay.
     pub(super) may_replace: bool,
     pub(super) entry: Entry,
 }
@@ -45,7 +47,8 @@ impl Members {
     }
 }
 
-/// Chooses a definition if the catalog's `entry` cannot decide alone. The first rule that separates two copies decides:
+/// Chooses an overlay's cluster-wide settings from the hosts' own settings (`copies`), if the catalog's `entry` is
+/// unreliable. The criteria are, in this order:
 ///
 /// 1. The copy agrees with the entry (unless 0.3.0 wrote the entry), so a newcomer cannot change an existing network.
 /// 2. More hosts have a compatible copy.
@@ -83,8 +86,10 @@ impl Decision<'_> {
 
         let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let opponent = if self.may_replace {
-            // A change must neither open a protected network nor cut off running containers. The exception is a
-            // `network create` (whose request has no `claim`) that only changes options such as `internal`.
+            // Another host with the current settings blocks the change in two cases:
+            // - The change turns off `internal` or `encrypted`.
+            // - The change would cut off that host's running containers. A `network create` (`check.claim` is false)
+            //   does not count as cutting them off if it only changes options such as `internal`.
             let cuts_off = check.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {
@@ -105,9 +110,9 @@ impl Decision<'_> {
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }
 
-    /// Returns the differences between this host's copy and the other hosts' copies, or else the cluster's definition.
+    /// Reports where this host's settings for the overlay differ from other hosts' settings or the cluster's settings.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        // podman removes networks without notifying the agent, so skip its copies that have no containers.
+        // podman removes networks without notifying the agent, so count a podman network only while it has containers.
         let is_certain = |copy: &&HostCopy<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
@@ -130,7 +135,7 @@ impl Decision<'_> {
 /// Takes the place of a host's name in a message if no reachable host has the cluster's definition.
 const CLUSTER: &str = "the cluster";
 
-/// Returns a problem if another host's copy differs from this host's copy. `current` is the cluster's definition.
+/// Returns a problem if two hosts' settings for an overlay differ. `current` has the cluster-wide settings.
 fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition) -> Option<Problem> {
     let here = &own.network;
     let there = &other.network;

@@ -14,19 +14,19 @@ use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
 
-/// How often the hosts that have a network raise the revision of its entry, in seconds. The entry then wins over a
-/// removal on a host that was out of contact for longer, and so could not know who has the network.
+/// How often a host raises the revision of its networks in the catalog, in seconds. A host that was disconnected for
+/// longer may remove a network without knowing who still uses it. The raised revision overrides that removal.
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
-    /// Advertises a network that was created on this host. A definition without a version was created while the agent
-    /// was not running. It was never compared with the cluster's definition, so it does not replace that definition.
+    /// Advertises a network that was created on this host. If `network.version` is `None`, the agent was not running at
+    /// the creation. The settings were then never compared with the cluster's settings, so they do not replace those.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
             self.record_creation(network.clone());
         } else {
             network.version = self.claims.get(network.vni).and_then(|claim| claim.network.version);
-            // Containers may be older than the network's file. Advertise `internal` only if the kernel enforces it.
+            // Running containers may predate the option `internal`, so advertise it only if the kernel enforces it.
             let local = self.subscriptions.local().find(|(vni, _)| **vni == network.vni);
             if network.internal == Some(true) && local.is_some_and(|(_, running)| !running.local.is_internal) {
                 network = OverlayDefinition { internal: None, creator: None, ..network };
@@ -37,8 +37,8 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises the claim that an accepted ADD has changed. If the claim conflicts with the catalog, the network's
-    /// file was edited in a way that this host may change the network, so the catalog gets the new settings.
+    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. Settings that
+    /// conflict with the cluster's settings replace them: the ADD was only accepted if this host may make that change.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(listed) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
@@ -56,7 +56,8 @@ impl Cluster {
             None if entry.revision == 0 => Edit::Join(new),
             None => Edit::Replace(new),
             Some(current) if current.difference(&new).is_none() => {
-                // Other hosts inherit the creator's flags from the entry, so keep it unless the new one says more.
+                // The settings are equal, but the catalog also stores the flags of `network create`, which other hosts
+                // inherit. Keep those flags, unless this host may replace them, or `new` is newer or more complete.
                 let is_better = may_replace || new.version > current.version || current.creator.is_none();
                 Edit::Join(if is_better || !current.is_from_command() { new } else { current })
             }
@@ -71,7 +72,7 @@ impl Cluster {
     pub(crate) fn forget_network(&mut self, name: &str) {
         let members = &self.members;
         if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
-            // An unreachable host may have created the network without this host's knowledge.
+            // Exempt unreachable hosts from the removal, too: they may have created the network in the meantime.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
             let removed = own.map_or_else(|| network.clone(), |copy| copy.network);
@@ -82,8 +83,8 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Writes this host's networks to the catalog if it lacks them, unless they contradict the other hosts. That is
-    /// needed after another host has removed a network, and for networks that are older than this host's membership.
+    /// Adds this host's networks to the cluster's catalog, unless their settings conflict with the cluster's settings.
+    /// A network can be missing there if another host has removed it, or if this host created it before joining.
     pub(super) fn complete_catalog(&mut self) {
         let is_alone = self.members.others().next().is_none();
         if self.members.is_starting() || !(is_alone || self.members.replicas.has_all_states) {
@@ -100,7 +101,8 @@ impl Cluster {
             let is_listed = entry.network.is_some_and(|listed| {
                 listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
             });
-            // Also rewrite an entry of 0.3.0 (without `written`), and one from the time when this host was alone.
+            // A catalog entry needs rewriting if version 0.3.0 wrote it (no `written`), if it was written before this
+            // host met another host (revision 0), or if its periodic renewal is due.
             let is_settled = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });

@@ -24,8 +24,8 @@ pub(super) const LISTED: u64 = 24 * 3600;
 /// tombstone must be newer than the last heartbeat that any host has recorded, even if their clocks differ.
 const REMOVAL_LEAD: u64 = 60;
 
-/// How many of the newest tombstones of removed hosts are always advertised. An older tombstone is advertised only
-/// while some host contradicts it, see [`KnownHosts::removals`].
+/// How many of the most recent removals of hosts are always advertised. An older removal is advertised only while the
+/// removed host sends heartbeats, or another host still lists it as a member.
 const ADVERTISED_REMOVALS: usize = 64;
 
 /// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
@@ -33,7 +33,7 @@ const ADVERTISED_REMOVALS: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct KnownHosts {
     pub(super) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// Whether all saved hosts had expired at the agent's start. Then it is this host that was away for 30 days.
+    /// Whether all saved hosts had expired at the agent's start, which suggests that this host was offline for 30 days.
     pub(super) were_all_expired: bool,
 }
 

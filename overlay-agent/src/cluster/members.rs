@@ -58,7 +58,8 @@ pub struct Members {
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(super) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// The networks that were removed on this host, with this host's settings or else the cluster's settings.
+    /// The last settings of each network that was removed on this host. They decide whether this host may create the
+    /// network again with other settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
@@ -155,9 +156,9 @@ impl Members {
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // Ignore entries about this host, and about a previous installation on it, which will never return.
+            // Ignore records about this host. That includes its id from before a reinstallation, which never returns.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
-            // Ignore the removal of a host that has validly rejoined the cluster.
+            // Ignore the removal of a host that is alive again, unless it still has claims from before the removal.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
                 host.address == absent.address && is_same && !absent.overrides(host)
@@ -327,7 +328,6 @@ impl Members {
         if self.known.iter().any(differs) { None } else { Some(self.addresses.outside.ip()) }
     }
 
-    /// Returns the host subnets of this host.
     pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {
         self.this.subnets()
     }
@@ -337,14 +337,14 @@ impl Members {
         self.addresses.outside
     }
 
-    /// Returns the UDP port of the agent.
     pub(crate) const fn port(&self) -> &Port {
         &self.port
     }
 
-    /// Whether a host may have a valid key, because it has sent an authenticated datagram here. Shortly after the
-    /// start, all hosts count as having a key: their datagrams may have gone to the previous agent process. This
-    /// exception ends when a key is removed from the configuration.
+    /// Whether a host counts as having a valid cluster key: normally, if an authenticated datagram has arrived from it.
+    ///
+    /// Shortly after the agent's start, all hosts count, because their datagrams may have gone to the previous agent
+    /// process. This exception ends when a key is removed from the configuration.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
         let statistics = self.port.statistics();
         statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)
@@ -355,7 +355,6 @@ impl Members {
         self.seeds.addresses()
     }
 
-    /// Returns the counters of sent, received and refused datagrams.
     pub(crate) fn statistics(&self) -> Statistics {
         self.port.statistics().clone()
     }

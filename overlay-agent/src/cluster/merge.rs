@@ -18,7 +18,6 @@ pub(super) struct Merged {
     pub(super) remote: RemoteNetwork,
     /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
     pub(super) addresses: Option<HashSet<IpAddr>>,
-    /// The contradictions between the hosts.
     pub(super) problems: Vec<Problem>,
 }
 
@@ -36,7 +35,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
         let Some(copy) = host.copy(&network.definition.name) else { continue };
         // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
         if let Some(difference) = own_copy.conflict(&copy.network) {
-            // The module `decision` reports all differences between networks with the same name.
+            // Report only a different name here. The module `decision` reports conflicts between networks of one name.
             if copy.network.name != *name {
                 problems.push(difference_problem(&own_copy, &difference, copy.host, "one of the two hosts"));
             }
@@ -51,7 +50,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
         owners.add(host, vni);
     }
 
-    // Each endpoint keeps only the IP addresses that it owns. An endpoint that has lost its MAC address is left out.
+    // If endpoints share an IP address, only the newest keeps it. If they share a MAC address, only the newest is kept.
     for advertised @ Advertised { host, mac, record } in &owners.endpoints {
         let addresses = record.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
@@ -71,7 +70,6 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     Merged { remote, addresses: is_unique.then(|| owners.addresses.into_keys().collect()), problems }
 }
 
-/// An endpoint that a host advertises.
 #[derive(Clone, Copy)]
 struct Advertised<'a> {
     host: &'a Member,
@@ -151,7 +149,6 @@ impl<'a> Owners<'a> {
     }
 }
 
-/// Returns a host's name for messages, or `this host`.
 fn place<'a>(host: &'a Member, this: &Member) -> &'a str {
     if host.address == this.address { "this host" } else { &host.record.name }
 }

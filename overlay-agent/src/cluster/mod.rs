@@ -1,11 +1,10 @@
 //! Replicates the hosts, their networks and their endpoints between all agents, by gossip.
 //!
-//! One gossip instance contains the hosts and their networks. Each network has an instance of its own for the
-//! endpoints, so a host receives only the endpoints of its own networks.
+//! A gossip instance is a key-value store that the library chitchat replicates. One instance has the hosts and their
+//! networks. Each network has another instance for its endpoints, so only that network's hosts receive them.
 //!
-//! A gossip instance is one replicated key-value store of the library chitchat. A seed is a host in the configuration
-//! that the agent contacts first, to learn the other hosts. A claim is a host's reservation of host subnets: the ranges
-//! of an overlay's subnet from which only that host assigns addresses.
+//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
+//! addresses.
 
 mod admission;
 mod catalog;
@@ -85,7 +84,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Opens the UDP port and contacts the seeds. `state` is what the previous agent process has saved.
+    /// Opens the UDP port and contacts the hosts in `config.seeds`. `state` is what the previous agent process saved.
     ///
     /// # Errors
     /// If the port is in use.
@@ -113,7 +112,8 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): that version's entries have a high revision even if the host has never met another host.
+            // COMPAT(0.3.0): that version saves its networks with a high revision even if the host has never met
+            // another host. Reset the revision, so that they do not overwrite the networks of a cluster that it joins.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -221,7 +221,7 @@ impl Cluster {
         self.complete_catalog();
     }
 
-    /// Copies this host's claims into the state that it advertises, and requests a write.
+    /// Schedules sending this host's reserved address ranges (claims) to the other hosts.
     fn advertise_claims(&mut self) {
         self.members.this.claims = self.claims.advertised();
         self.view.is_outdated = true;
@@ -252,8 +252,7 @@ impl Cluster {
         self.claims.mark_announced(Instant::now());
 
         self.subscriptions.write(&mut self.members, &mut self.view).await;
-        // A network's endpoints are written only after the other hosts' endpoints have arrived. Until then, keep
-        // retrying.
+        // This host sends its endpoints only after the other hosts' endpoints have arrived. Until then, keep retrying.
         self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
     }
 
@@ -415,9 +414,9 @@ impl Cluster {
     /// Whether the main loop must restart and advertise the host's WireGuard address, because this host has found out
     /// that it is behind NAT. Until that restart, the host advertises nothing.
     ///
-    /// Only a host with an encrypted network switches its address. On other hosts, a firewall may block WireGuard's
-    /// port. The switch may also be needless: cloud hosts see NAT when they contact a public address, but still reach
-    /// each other directly at their private addresses.
+    /// Only a host with an encrypted network switches its address. Without such a network, a firewall may block
+    /// WireGuard's port. The switch may also be needless: cloud hosts see NAT when they contact a public address, but
+    /// still reach each other directly at their private addresses.
     pub fn needs_tunnel_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
@@ -447,8 +446,7 @@ impl Cluster {
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
     }
 
-    /// Whether [`Cluster::remote`] has each network of this host. A network is added when this host first advertises
-    /// it.
+    /// Whether [`Cluster::remote`] has all local networks. It lacks a network until this host has advertised it.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }

@@ -14,7 +14,6 @@ use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
 
-/// Returns the problems with other hosts and with the seeds.
 pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     let statistics = members.statistics();
     let seeds: Vec<_> = members.seeds.resolved().into_iter().collect();
@@ -25,7 +24,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let host = describe(members, ip);
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
-        // A sender that is not a known member only causes a warning, provided that this host has found its cluster.
+        // A wrong key from a machine outside of the cluster is only a warning, once this host has found its cluster.
         let is_stranger = has_cluster && members.known.iter().all(|host| host.address.ip() != ip);
         let severity = if is_stranger { Severity::Warning } else { Severity::Error };
         problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
@@ -97,8 +96,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        // A former member may be down without harm while other hosts are reachable. But always report a seed that was
-        // never seen in the cluster: a firewall may be splitting the cluster in two.
+        // Do not report a seed that is a known member while other hosts are reachable. But always report a seed that
+        // was never seen in the cluster: a firewall may be splitting the cluster in two.
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);

@@ -44,7 +44,6 @@ const ABSENT: &str = "absent ";
 /// The record that each host advertises about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostRecord {
-    /// The host's name.
     pub(crate) name: String,
     /// A restart counter. Each new agent process takes a higher number than the previous processes on its host, so
     /// other hosts can tell which record is the newest without comparing clocks.
@@ -127,13 +126,11 @@ impl KnownHost {
 /// A network in which a host takes part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NetworkRecord {
-    /// The network's definition on the host.
     #[serde(flatten)]
     pub(super) definition: LinkSettings,
     /// Whether the host's kernel has the routing rules of an internal network.
     // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     pub(super) internal: Option<bool>,
-    /// The host's tunnel address.
     pub(crate) vtep: IpAddr,
     /// The host's own addresses in the network. They show which host subnet it uses.
     pub(crate) gateways: BTreeSet<IpAddr>,
@@ -146,14 +143,12 @@ pub(crate) struct NetworkRecord {
     pub(super) ingress: Option<Ipv4Net>,
 }
 
-/// An endpoint of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EndpointRecord {
     /// A sequence number. If two hosts have an endpoint with the same MAC or IP address, the endpoint with the higher
     /// number is newer. It corresponds to the sequence number of EVPN's MAC Mobility (RFC 7432, section 7.7).
     #[serde(rename = "claim")]
     pub(super) sequence: u64,
-    /// Addresses and names.
     #[serde(flatten)]
     pub(super) endpoint: Endpoint,
 }
@@ -188,7 +183,6 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Creates a host without networks.
     pub(super) fn new(address: SocketAddr, record: HostRecord) -> Self {
         let networks = BTreeMap::new();
         let endpoints = BTreeMap::new();
@@ -218,7 +212,6 @@ impl Member {
         }
     }
 
-    /// Returns the host's tunnel address in each network.
     pub(crate) fn vteps(&self) -> BTreeMap<Vni, IpAddr> {
         self.networks.iter().map(|(vni, network)| (*vni, network.vtep)).collect()
     }
@@ -228,7 +221,6 @@ impl Member {
         self.claims.values().flat_map(Claim::subnets_in_use).collect()
     }
 
-    /// Returns the host's endpoints in a network.
     pub(crate) fn endpoints_in(&self, vni: Vni) -> impl Iterator<Item = (&Mac, &Endpoint)> {
         self.endpoints.get(&vni).into_iter().flatten().map(|(mac, record)| (mac, &record.endpoint))
     }
@@ -239,7 +231,6 @@ impl Member {
         self.endpoints.keys().copied().filter(is_idle).collect()
     }
 
-    /// Returns the names of the host's networks.
     pub(super) fn network_names(&self) -> BTreeSet<&String> {
         let with_links = self.networks.values().map(|record| &record.definition.name);
         with_links.chain(self.claims.values().map(|claim| &claim.network.name)).collect()
@@ -253,7 +244,8 @@ impl Member {
             None => claimed?,
             Some((vni, record)) => {
                 let claimed = claimed.unwrap_or_default();
-                // The first ADD creates the links before their addresses and routing rules, so trust the claim.
+                // Prefer the configured settings (`claimed`) to the settings read from the kernel (`record`). During
+                // the first ADD, the links exist before their addresses and routing rules.
                 let internal = claimed.is_internal().or(record.internal);
                 let subnets = if claimed.subnets.is_empty() { &record.definition.subnets } else { &claimed.subnets };
                 OverlayDefinition { internal, subnets: subnets.clone(), ..claimed.with_links(*vni, &record.definition) }
@@ -264,7 +256,7 @@ impl Member {
     }
 }
 
-/// An overlay as one host has it.
+/// One host's settings for an overlay, which may differ from the other hosts' settings.
 pub(super) struct HostCopy<'a> {
     pub(super) host: &'a str,
     pub(super) id: Option<HostId>,
@@ -275,7 +267,8 @@ pub(super) struct HostCopy<'a> {
 }
 
 impl HostCopy<'_> {
-    /// Whether the host is known to still have the overlay. An unused hand-written file may have been deleted.
+    /// Whether the host is known to still have the overlay. That is unknown for an overlay without containers whose
+    /// configuration file is hand-written: the file can be deleted without notifying the agent.
     pub(super) const fn exists(&self) -> bool {
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }

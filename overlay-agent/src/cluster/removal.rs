@@ -1,5 +1,4 @@
-//! Takes a host out of the cluster, so that the address ranges that it has reserved (its host subnets) are free at
-//! once.
+//! Takes a host out of the cluster, which frees its reserved address ranges (host subnets) at once.
 //!
 //! The removed host's record becomes a tombstone: it reserves nothing, and is dated after the host's last heartbeat.
 //! Every agent keeps the newest record of a host, so the tombstone replaces the old record everywhere. This even works
@@ -79,8 +78,8 @@ impl Cluster {
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // The new date must be later than any reservation that another host has made since the removal. The removal's
-        // own timestamp can lie in the future, so use the later of that timestamp and the current time.
+        // Date this host's subnet reservations after any that other hosts have made since its removal. The removal's
+        // timestamp can lie in the future, so use the later of that timestamp and the current time.
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {

@@ -65,7 +65,7 @@ pub(super) struct Subscription {
     pub(super) is_visitor: bool,
     /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
     pub(super) has_joined: bool,
-    /// When the endpoints of all hosts in the network were last known.
+    /// The last time at which no live host's endpoints were missing here.
     complete: Instant,
     /// When the agent accepted each ADD whose container is not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,
@@ -112,7 +112,7 @@ impl Subscriptions {
         });
     }
 
-    /// Replaces the networks and endpoints of this host. Returns whether a container has got an address.
+    /// Stores this host's networks and endpoints for advertising. Returns whether an endpoint has a new address.
     pub(super) async fn publish(&mut self, networks: &LocalNetworks, members: &mut Members) -> anyhow::Result<bool> {
         self.retain(members, |vni, _| networks.contains_key(&vni));
 
@@ -181,8 +181,7 @@ impl Subscriptions {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
                     }
-                    // A state with this host's address is from the previous agent process, so it is not a remote
-                    // change.
+                    // These endpoints are not remote: this host's previous agent process has advertised them.
                     _ => view.is_outdated = true,
                 }
             }

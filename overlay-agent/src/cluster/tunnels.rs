@@ -1,5 +1,4 @@
-//! Collects the other hosts' WireGuard settings, and detects NAT between the hosts. A seed is a host in the
-//! configuration that the agent contacts first, to learn the other hosts.
+//! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
 //! A host behind NAT cannot be reached at its own address, and another host may have the same private address. So the
 //! other hosts know it by its WireGuard address, as soon as it has an encrypted network and has learned that it is

@@ -27,11 +27,10 @@ pub(super) struct View {
     /// The IP addresses of all endpoints in each network. A network is missing while two of its endpoints have the same
     /// address; each change then needs a full merge.
     pub(super) addresses: BTreeMap<Vni, HashSet<IpAddr>>,
-    /// Contradictions between the hosts.
     pub(super) problems: BTreeSet<Problem>,
     /// The changes that the main loop has not fetched yet.
     pub(super) changes: Changes,
-    /// Whether all hosts must be merged again.
+    /// Whether the view must be rebuilt from the endpoints of all hosts.
     pub(super) is_outdated: bool,
 }
 

@@ -16,8 +16,9 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own address in a network.
 pub(super) type ContainerAddress = (Vni, IpAddr);
 
-/// Assigns an ingress address to each target, keeping the `existing` assignments. `subnets` has this host's range of
-/// IPv4 ingress addresses in each network. A target is missing from the result if its range is full.
+/// Assigns a virtual IP address for DNAT to each remote container in `targets`, keeping the `existing` assignments.
+///
+/// `subnets` has each network's range of such addresses. A container gets no address if that range is full.
 pub(super) fn assign(
     existing: &BTreeMap<ContainerAddress, IpAddr>,
     targets: &BTreeSet<ContainerAddress>,
@@ -37,8 +38,7 @@ pub(super) fn assign(
             continue;
         }
 
-        // Search the IPv4 range for a free offset. An IPv6 ingress address is a fixed prefix followed by the IPv4
-        // address.
+        // Search the IPv4 range even for IPv6: an IPv6 ingress address is a fixed prefix plus an IPv4 ingress address.
         let number = next.entry((*vni, family)).or_insert(1);
         let count = 1_u32 << (32 - u32::from(subnet.prefix_len()));
         while *number < count {

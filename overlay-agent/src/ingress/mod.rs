@@ -356,8 +356,7 @@ impl Ingress {
         self.written_generation = generation;
 
         for device in ports.values().map(|port| port.device.as_str()).collect::<BTreeSet<_>>() {
-            // Without `route_localnet`, the kernel drops replies to 127.0.0.1 that arrive at the bridge. `portmap` sets
-            // it, too.
+            // Set `route_localnet` like `portmap`, or the kernel drops replies to 127.0.0.1 that arrive at the bridge.
             let key = format!("net/ipv4/conf/{device}/route_localnet");
             if self.linux.sysctl(Netns::Host, &key)?.as_deref() == Some("0") {
                 self.linux.set_sysctl(Netns::Host, &key, "1")?;

@@ -12,8 +12,7 @@ use crate::notifications::{Notifications, subscribe};
 /// If a batch of notifications has at least this many bytes, `portmap` is probably changing a port range, and more
 /// transactions will follow.
 const RANGE_BYTES: usize = 8192;
-/// The change of a port range counts as finished after a pause of `RANGE_PAUSE`, or at the latest after
-/// `RANGE_TIMEOUT`.
+/// A change of a port range counts as finished after `RANGE_PAUSE` without notifications, or after `RANGE_TIMEOUT`.
 const RANGE_PAUSE: Duration = Duration::from_millis(300);
 const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 

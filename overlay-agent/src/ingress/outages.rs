@@ -29,11 +29,10 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
-        // Also save the host's range of ingress addresses, by which local containers' replies find their way back to
-        // it.
+        // Also save the host's range of DNAT targets, which is needed to send local containers' replies back to it.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
-        // Do not overwrite an earlier copy with an empty one: a host may fail again before its endpoints have returned.
+        // Keep the endpoints from an earlier outage if the host has failed again before it could resend them.
         if !host.endpoints.is_empty() {
             self.0.insert((vni, vtep), (host, Instant::now()));
         }

@@ -193,7 +193,7 @@ pub(super) fn ports(
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
     held.iter().for_each(|holder| by_port.entry((holder.protocol, holder.port)).or_default().push(holder));
     let holders = |port| by_port.get(&port).into_iter().flatten();
-    // The first candidate for a port wins. A network whose containers are all unreachable comes last.
+    // If several networks publish one port, the first gets it. Networks without reachable containers come last.
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = holders(*port).any(|holder| holder.ingress && holder.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)

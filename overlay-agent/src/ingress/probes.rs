@@ -15,7 +15,7 @@ use tracing::debug;
 
 use crate::problem::Problem;
 
-/// After how many probes without a reply a closed port counts as open again.
+/// A closed port counts as open again after this many unanswered probes, because only an RST shows that it is closed.
 const SILENT_ROUNDS: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;

@@ -30,11 +30,9 @@ pub(crate) struct Senders {
 
 /// Access to a host's links, FDB and neighbour entries, and firewall. Tests replace the kernel with a simulation.
 pub(crate) trait HostTables: Debug + Send + Sync {
-    /// Lists all links.
     fn links(&mut self) -> Result<Vec<Link>, KernelError>;
     /// Lists all addresses, each with the index of its link.
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
-    /// Lists the policy routing rules.
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
     /// Lists all forwarding and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;

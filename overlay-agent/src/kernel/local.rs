@@ -43,8 +43,7 @@ pub(super) fn follow(
         if let Some(position) = replaced {
             tables.entries.swap_remove(position);
         }
-        // Skip dynamic entries: the kernel has learnt them from packets, for example before ADD created the static
-        // entry.
+        // Skip dynamic entries, which the kernel learns from packets, for example before ADD creates the static entry.
         if exists && changed.is_static() {
             tables.entries.push(changed);
         }
@@ -52,7 +51,6 @@ pub(super) fn follow(
     true
 }
 
-/// Returns the network to which a link belongs.
 fn network_of(index: u32, tables: &Tables, devices: &BTreeMap<Vni, Devices>) -> Option<Vni> {
     let link = tables.links.iter().find(|link| link.index == index)?;
     devices.iter().find(|(_, devices)| [link.index, link.master].contains(&devices.bridge)).map(|(vni, _)| *vni)

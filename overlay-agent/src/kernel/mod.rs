@@ -46,15 +46,14 @@ pub struct OverlayTables {
     devices: BTreeMap<Vni, Devices>,
     /// The networks that another control plane, such as FRR, managed at the last update.
     foreign: Vec<Vni>,
-    /// The networks that ADD or `network create` has reported to this agent. After a flush of the firewall, the kernel
-    /// does not show which control plane a network has.
+    /// The networks that ADD or `network create` has reported to this agent, so they do not use EVPN. The firewall
+    /// rules normally show that, but another program may flush them.
     pub(crate) claimed: Vec<Vni>,
-    /// The entries of this host's containers, as of the last update and the notifications since then. `None`: the
-    /// entries must be dumped again.
+    /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local: Option<Vec<ListedEntry>>,
     /// The hosts from which the firewall accepts VXLAN packets in each network, as of the last update.
     senders: Vec<Senders>,
-    /// The nftables generation at which `senders` were last restored.
+    /// The nftables generation id at which the firewall's lists of allowed VXLAN senders were last restored.
     generation: Option<u32>,
 }
 
@@ -101,8 +100,8 @@ impl OverlayTables {
         self.devices.get(&vni).map(|devices| devices.bridge)
     }
 
-    /// Adds the tunnel addresses of hosts whose endpoints are all known. [`OverlayTables::update`] deletes their stale
-    /// entries.
+    /// Records the hosts, by tunnel address, whose full list of endpoints has arrived. [`OverlayTables::update`] may
+    /// then delete the stale entries that the previous agent process wrote for these hosts.
     pub fn add_complete_hosts(&mut self, hosts: impl IntoIterator<Item = IpAddr>) {
         self.complete_hosts.extend(hosts);
     }

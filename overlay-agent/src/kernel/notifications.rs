@@ -15,7 +15,6 @@ use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
 /// The flag of entries that a control plane has written (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
-/// The offset of `ndm_state` in `struct ndmsg`.
 const NDM_STATE_OFFSET: usize = 8;
 
 /// Subscribes to the changes of links, addresses and neighbours that can affect an overlay.

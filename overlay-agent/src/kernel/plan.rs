@@ -16,7 +16,6 @@ use super::entry::{Change, Key};
 use super::overlay::{Devices, Overlay};
 use crate::networks::{RemoteEndpoint, RemoteNetwork};
 
-/// The entries of an overlay by their key.
 pub(super) type EntriesByKey<'a> = HashMap<Key, &'a ListedEntry>;
 
 impl Overlay<'_> {
@@ -56,8 +55,7 @@ impl Overlay<'_> {
         let devices = self.devices();
         let mut required: Vec<(u32, Entry)> =
             remote.vteps.iter().map(|vtep| (devices.vxlan, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
-        // Skip MAC addresses that are on this host: the container has moved here, and the other host may not know that
-        // yet.
+        // Skip local MAC addresses: the container has moved here, and its old host may not know that yet.
         let local = self.local_macs();
         for (mac, endpoint) in remote.endpoints.iter().filter(|(mac, _)| !local.contains(mac)) {
             required.extend(endpoint_entries(devices, *mac, endpoint));

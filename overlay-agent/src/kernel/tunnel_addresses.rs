@@ -16,15 +16,15 @@ use crate::networks::Vni;
 /// The tunnel addresses that this process has replaced.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
-    /// The original tunnel address of each VXLAN device, by link index. It is restored when the host has that address
-    /// again.
+    /// Each VXLAN device's original source address, by link index. It is restored when the host has it again.
     originals: BTreeMap<u32, IpAddr>,
 }
 
 impl TunnelAddresses {
-    /// Replaces each tunnel address that the host has lost. A device that is bound to an interface gets another address
-    /// of that interface, and any other device gets `host_address`. An address that the configuration sets is never
-    /// replaced: `source` returns `Fixed` for such a network.
+    /// Changes the source address of each VXLAN device whose address the host has lost.
+    ///
+    /// A device that is bound to an interface gets another address of that interface. Other devices get `host_address`.
+    /// An address that the configuration sets (`source` returns `Fixed`) is never replaced.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,

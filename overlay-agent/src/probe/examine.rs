@@ -19,7 +19,6 @@ use crate::problem::Problem;
 use crate::transport::Port;
 use crate::upgrade;
 
-/// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The networks that use each tested VXLAN port.
@@ -29,7 +28,6 @@ type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 pub(crate) struct Plan {
     /// The agent's gossip port, through which it asks the other agents to answer a port test.
     port: Port,
-    /// The hosts that are pinged.
     hosts: Vec<IpAddr>,
     targets: Targets,
 }

@@ -39,7 +39,7 @@ const TOO_LARGE_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_RUNNING: usize = 64;
 /// The round-trip time that is assumed for a path that has never answered. It is typical of a satellite link.
 const UNKNOWN_ROUND_TRIP: Duration = Duration::from_millis(600);
-/// A round-trip time above this value is measured up to three times, because a busy CPU may have delayed the reply.
+/// If a ping takes longer than this, up to two more are sent, because a busy CPU may have delayed the reply.
 const SHORT_ROUND_TRIP: Duration = Duration::from_millis(1);
 /// How many round-trip times of a path are kept.
 const SAMPLES: usize = 4;
@@ -50,7 +50,6 @@ struct Path {
     /// The address of the other host's agent.
     agent: SocketAddr,
     vni: Vni,
-    /// Tunnel address of the other host.
     vtep: IpAddr,
     /// The path MTU that the overlay needs, in bytes: the containers' MTU plus the VXLAN overhead.
     size: usize,
@@ -84,7 +83,6 @@ struct PathState {
     fault: Option<Fault>,
     /// Whether the previous measurement had the same fault.
     is_repeated: bool,
-    /// The last round-trip times.
     round_trips: VecDeque<Duration>,
     /// When the path and its MTU are measured next. `None`: now.
     due: Option<Instant>,
@@ -216,7 +214,7 @@ impl PathState {
         }
     }
 
-    /// Returns the fault to report. A small MTU counts at once, lost pings only after two measurements in a row.
+    /// Returns the fault to report. Too small an MTU is reported at once, lost pings only if two measurements agree.
     fn confirmed_fault(&self) -> Option<Fault> {
         self.fault.filter(|fault| self.is_repeated || matches!(fault, Fault::Mtu(_)))
     }

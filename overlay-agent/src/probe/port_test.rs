@@ -298,8 +298,8 @@ impl Path {
         let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
         arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
 
-        // Each round also tries `arrived + 1`. Only the repeated loss of that size ends the search, so random losses do
-        // not distort the result.
+        // `arrived` is the largest size that has got through. Each round also tries one byte more. Only the repeated
+        // loss of that size ends the search, so random losses do not distort the result.
         let mut upper = limit;
         let mut losses = 0;
         while arrived < limit && losses < MAX_LOSSES {
@@ -315,7 +315,7 @@ impl Path {
                     arrived = size;
                     losses = 0;
                 }
-                // Count a loss only if the control probe was answered. Otherwise, the other agent may just be slow.
+                // Blame the packet size only if the small control probe was answered. If not, the peer may be slow.
                 None => losses += usize::from(answered.contains(&CONTROL_SIZE)),
             }
         }

@@ -53,12 +53,10 @@ pub(crate) trait ProbeSockets: Send + Sync {
     fn open_raw_udp(&self, family: Domain, filter: &[SockFilter]) -> io::Result<Box<dyn ProbeSocket>>;
 }
 
-/// A socket for probes.
 #[async_trait]
 pub(crate) trait ProbeSocket: Send + Sync {
     /// Connects the socket to a peer, and discards the packets that have arrived so far. Fails if there is no route.
     async fn connect(&self, to: SocketAddr) -> io::Result<()>;
-    /// Sends a packet to the peer.
     async fn send(&self, packet: &[u8]) -> io::Result<()>;
     /// Waits for a packet. Raw IPv4 sockets receive the IP header, too. Cancel safe.
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;

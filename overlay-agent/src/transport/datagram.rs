@@ -8,10 +8,8 @@ use super::statistics::Rejection;
 /// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented.
 /// Some firewalls drop fragments.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
-/// The largest payload of a datagram.
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
-/// The oldest version of the datagrams that this program can read and write. The first datagram to a host uses this
-/// version.
+/// The oldest datagram version that this agent can read and write. The first datagram to a host uses this version.
 pub(super) const OLDEST_VERSION: u8 = 1;
 /// The newest version of the datagrams that this program can read and write. Two processes use the newest version that
 /// both know (see `Hello`).
@@ -28,7 +26,6 @@ pub(crate) const KEY_SIZE: usize = 32;
 pub(crate) struct Keys(Vec<[u8; KEY_SIZE]>);
 
 impl Keys {
-    /// Creates the keys from their bytes.
     pub(crate) fn new(keys: &[[u8; KEY_SIZE]]) -> Self {
         Self(keys.to_vec())
     }
@@ -38,7 +35,6 @@ impl Keys {
         Self::new(&[[0; KEY_SIZE]])
     }
 
-    /// Whether every key in `other` is also in `self`.
     pub(super) fn contains_all(&self, other: &Self) -> bool {
         other.0.iter().all(|key| self.0.contains(key))
     }
@@ -71,7 +67,6 @@ impl Keys {
     }
 }
 
-/// The header of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// The sender's session id, which each agent process chooses randomly at its start.
@@ -81,8 +76,7 @@ pub(super) struct Header {
     pub(super) to: u64,
     /// The datagram's sequence number. The sender never uses a number twice.
     pub(super) counter: u64,
-    /// The gossip instance that gets the message: 0 for the cluster's membership, or a VNI for that network's
-    /// endpoints.
+    /// The gossip instance that gets the message: 0 for the cluster's membership, or a VNI for a network's endpoints.
     pub(super) instance: u32,
     /// The index of this datagram among the parts of its message.
     pub(super) part: u8,

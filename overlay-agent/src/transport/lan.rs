@@ -21,7 +21,7 @@ const MAX_LATENESS: Duration = Duration::from_millis(300);
 /// A datagram with its sender and its receiver.
 pub(crate) type Recorded = (Vec<u8>, SocketAddr, SocketAddr);
 
-/// What the network does to each packet. By default, nothing.
+/// The delay, loss, reordering and duplication of packets in the simulated network. The default is a perfect network.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Conditions {
     /// How long a packet takes.
@@ -147,7 +147,6 @@ impl Lan {
         }
     }
 
-    /// Begins to record the datagrams.
     pub(crate) fn record(&self) {
         self.state().recorded = Some(Vec::new());
     }

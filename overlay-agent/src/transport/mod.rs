@@ -103,7 +103,6 @@ impl Port {
         Ok(port)
     }
 
-    /// Replaces the keys.
     pub(crate) fn set_keys(&self, keys: Keys) {
         self.keys.send_replace(keys);
     }
@@ -113,9 +112,9 @@ impl Port {
         Instance { port: self.clone(), instance }
     }
 
-    /// Sends an encoded message to an instance on another host, bypassing the local chitchat.
+    /// Sends an encoded message directly to a gossip instance on another host, bypassing the local gossip library.
     pub(crate) fn send(&self, to: SocketAddr, instance: u32, message: Vec<u8>) {
-        // Ignore the error: it means that the port is closed, which `Instance` reports.
+        // Ignore the error: the UDP socket's task has ended, which the gossip instances report.
         let _ = self.outbox.send(Outgoing::Message { to, instance, message });
     }
 
@@ -132,7 +131,7 @@ impl Port {
 
     /// Sends a handshake to another agent, whose answer proves that it has a valid key.
     pub(crate) fn greet(&self, to: SocketAddr) {
-        // Ignore the error: it means that the port is closed, which `Instance` reports.
+        // Ignore the error: the UDP socket's task has ended, which the gossip instances report.
         let _ = self.outbox.send(Outgoing::Greeting(to));
     }
 
@@ -221,8 +220,7 @@ struct Worker<D> {
 struct Peer {
     /// The peer's session id, or 0 if it is not known yet.
     session: u64,
-    /// The datagram version to use for the peer. Until its handshake arrives, this is 0, which selects the oldest
-    /// version.
+    /// The datagram version for the peer. Until its handshake arrives, this is 0, which selects the oldest version.
     version: u8,
     /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
     /// session id.
@@ -341,7 +339,8 @@ impl<D: Datagrams> Worker<D> {
             }
         }
 
-        // Complete the handshake: the peer trusts this process's session id only in a datagram that has the peer's id.
+        // Complete the handshake. The peer accepts this process's session id only from a datagram that also echoes the
+        // peer's own session id.
         if is_new {
             self.send_empty(from, header.from).await;
         }

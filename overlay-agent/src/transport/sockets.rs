@@ -18,7 +18,6 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
 #[async_trait]
 pub(crate) trait Datagrams: Send + Sync + 'static {
-    /// Sends a datagram.
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
     /// Waits for a datagram, and returns its length and its sender. Cancel safe.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;

@@ -23,7 +23,7 @@ pub(crate) enum Rejection {
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// Accepting the message would make the list of known agent processes too long for this host's own gossip messages.
+    /// The message lists too many new agent processes. The list of all known processes must fit into one message.
     TooManyProcesses,
 }
 
@@ -40,8 +40,7 @@ pub(crate) struct Statistics {
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
     /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
-    /// The source addresses that other hosts see instead of this host's own address. Empty unless this host is behind
-    /// NAT.
+    /// The source addresses that other hosts see instead of this host's address. Empty unless this host is behind NAT.
     pub(crate) public_addresses: BTreeSet<IpAddr>,
     /// The senders that have proved to have a valid cluster key. The set is cleared when a key is removed from the
     /// configuration, because they may have used that key.

@@ -1,6 +1,4 @@
 //! The settings that hosts advertise so that other hosts can add them as WireGuard peers.
-//!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -33,11 +31,9 @@ pub(crate) struct Tunnel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
-    /// The WireGuard settings that the host advertises.
     pub(crate) tunnel: Tunnel,
-    /// Whether the host is behind NAT.
     pub(crate) is_behind_nat: bool,
-    /// The host's public address in `seeds`, if NAT translates it to a private address, as in most clouds.
+    /// The host's public address from the setting `seeds`, if NAT maps it to a private address, as in most clouds.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) has_traffic: bool,

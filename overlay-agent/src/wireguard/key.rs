@@ -14,7 +14,7 @@ pub(crate) type Fingerprint = u64;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct PresharedKeys(Vec<(Fingerprint, [u8; KEY_SIZE])>);
 
-/// Whose order of keys decides when two hosts have several keys in common.
+/// Selects the host whose list of cluster keys is searched for the first key that both hosts have.
 #[derive(Clone, Copy)]
 pub(super) enum KeyOrder {
     ThisHost,

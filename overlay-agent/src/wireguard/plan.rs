@@ -78,8 +78,7 @@ impl Planner {
     ) -> Plan {
         let mut plan = Plan::default();
         let mut required: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
-        // The allowed IPs of each peer. A host's WireGuard address goes to its relay if it has one, and else to the
-        // host.
+        // The allowed IPs of each peer. The address of a host that needs a relay is listed under the relay's peer.
         let mut relayed: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 

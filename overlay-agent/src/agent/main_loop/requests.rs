@@ -134,9 +134,9 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // If `check.claim` is false, as for STATUS, the request has reserved no address ranges for this host.
-            // Remember the request, so that a following `Request::Define` can reserve the ranges, and the first ADD
-            // need not wait for them. Ranges that the configuration sets need no reservation.
+            // Keep a `check` from STATUS, which reserves no address ranges (`claim` is false). If a `Request::Define`
+            // follows, the agent uses the `check` to reserve the ranges, so that the first ADD need not wait for them.
+            // Ranges that the configuration sets need no reservation.
             let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
             self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
 
@@ -164,7 +164,6 @@ impl Agent<'_> {
         has_claimed
     }
 
-    /// Prepares this host for the containers of an accepted network.
     fn prepare(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
         // Save the host subnets and the tunnel address, so that a later ADD can read them if the agent is not running.
         self.state.save_claims(&self.cluster);

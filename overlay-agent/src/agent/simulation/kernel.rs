@@ -28,12 +28,10 @@ use crate::transport::lan::Inbox;
 #[derive(Debug, Clone)]
 pub(in crate::agent) struct Kernel(Arc<Mutex<KernelState>>);
 
-/// The state of a simulated kernel.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct KernelState {
     /// The host's index in the simulation.
     host: usize,
-    /// Whether the host is powered on.
     pub(super) is_on: bool,
     /// A second address of the host, which its tunnels use. Set it before connecting the first container.
     pub(in crate::agent) second_address: Option<IpAddr>,
@@ -126,7 +124,6 @@ impl Kernel {
         overlay_notifications(receiver)
     }
 
-    /// The networks of this host.
     pub(in crate::agent) fn networks(&self) -> BTreeSet<Vni> {
         self.state().overlays.keys().copied().collect()
     }
@@ -209,7 +206,6 @@ impl Kernel {
 }
 
 impl KernelState {
-    /// Returns the tunnel address of this host.
     pub(super) fn vtep(&self) -> IpAddr {
         self.second_address.unwrap_or_else(|| address(self.host))
     }

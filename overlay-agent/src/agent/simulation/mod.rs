@@ -69,7 +69,6 @@ pub(super) struct Simulation {
     starts: usize,
 }
 
-/// The process of an agent.
 struct RunningAgent {
     task: JoinHandle<()>,
     client: Client,
@@ -92,7 +91,6 @@ impl Simulation {
         }
     }
 
-    /// Returns the directory in which the agent of a host saves its state.
     pub(super) fn state_directory(&self, host: usize) -> PathBuf {
         self.directory.path().join(format!("host{host}"))
     }
@@ -190,7 +188,6 @@ impl Simulation {
         }
     }
 
-    /// Sends a request to the agent of a host.
     pub(super) async fn ask(&self, host: usize, request: Request) -> Response {
         self.agents[&host].client.send(request).await.unwrap()
     }
@@ -210,7 +207,7 @@ impl Simulation {
         RemoteTables { names: self.names[host].of(&network_name(vni)), ..self.kernels[host].remote_tables(vni) }
     }
 
-    /// Returns what [`Simulation::tables`] should be.
+    /// Returns the entries, allowed VXLAN senders and DNS names that `host` needs for the network's other hosts.
     fn expected_tables(&self, host: usize, vni: Vni) -> RemoteTables {
         let mut expected = RemoteTables::default();
         for (_, kernel) in self.kernels.iter().enumerate().filter(|(other, _)| *other != host) {
@@ -230,7 +227,7 @@ impl Simulation {
         })
     }
 
-    /// Waits until there is no [`Simulation::difference`], which must not take longer than `limit`.
+    /// Waits until each running agent's tables match the other hosts' containers. Panics after `limit`.
     pub(super) async fn settle(&self, limit: Duration) {
         let start = Instant::now();
         while let Some(difference) = self.difference() {

@@ -106,7 +106,6 @@ impl Instance {
         self.chitchat.chitchat_id().generation_id
     }
 
-    /// Returns the time since the start of the instance.
     pub(in crate::cluster) fn age(&self) -> Duration {
         self.started.elapsed()
     }

@@ -36,8 +36,8 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
-    /// Whether other agent processes are known, and each has sent a complete state, is still joining, or has stopped
-    /// sending heartbeats.
+    /// Whether this host knows other agents, and waits for the gossip state of none of them. It does not wait for an
+    /// agent that has written no state yet, or whose heartbeats have stopped.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
@@ -81,8 +81,7 @@ struct Contact {
     first_heartbeat: Option<Duration>,
     /// When the current unbroken series of heartbeats began.
     alive_since: Option<Duration>,
-    /// The highest heartbeat counter from each agent process on the host. The key is the process's random generation
-    /// id.
+    /// The highest heartbeat counter from each agent process on the host, by the process's random id.
     heartbeats: HashMap<u64, Heartbeat>,
     /// Whether [`Replicas::forget`] was called since the last heartbeat.
     forgotten: bool,
@@ -97,7 +96,6 @@ struct Heartbeat {
 /// The result of [`Replicas::copy_endpoints`].
 #[derive(Default)]
 pub(in crate::cluster) struct Progress {
-    /// The hosts whose endpoints have changed.
     pub(in crate::cluster) changed: Vec<(SocketAddr, ChangedEndpoints)>,
     /// Hosts of the network that are alive, but whose endpoints have not arrived yet.
     pub(in crate::cluster) missing: Vec<SocketAddr>,
@@ -142,7 +140,7 @@ impl Replicas {
             && contact.alive_since.is_some_and(|since| contact.last_heartbeat >= since + STEADY_AFTER)
     }
 
-    /// Returns how long this process has looked for heartbeats, without the times in which it was stopped.
+    /// Returns how long this process has listened for heartbeats, excluding any time in which it was suspended.
     pub(in crate::cluster) const fn listening_time(&self) -> Duration {
         self.clock.now
     }

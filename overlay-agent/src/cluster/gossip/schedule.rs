@@ -32,9 +32,8 @@ pub(in crate::cluster) struct Schedule {
     pub(in crate::cluster) remembered: Option<Instant>,
     /// When hosts that are not alive were last contacted.
     pub(in crate::cluster) contacted: Instant,
-    /// Whether this host has changed since it last wrote its state.
+    /// Whether this host has changes that it has not yet sent to the other hosts.
     pub(in crate::cluster) needs_write: bool,
-    /// The earliest time of the next write.
     next_write: Instant,
     last_write: Instant,
     /// Whether the next write advertises a new container address.
@@ -58,7 +57,7 @@ impl Schedule {
         }
     }
 
-    /// Waits for the next timer, or until `wake` is notified. Returns at once if `checked` is `None`. Cancel safe.
+    /// Waits for the next timer or for `wake`, unless the hosts' states must be read at once. Cancel safe.
     pub(in crate::cluster) async fn wait(&mut self) {
         if self.checked.is_some() {
             tokio::select! {
@@ -74,7 +73,7 @@ impl Schedule {
         self.wake.notify_one();
     }
 
-    /// Delays the write for a changed container by [`CHAIN_TIME`], unless a write is requested already.
+    /// Delays the next gossip message so that chained plugins can finish, unless other changes are waiting to be sent.
     pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::instance::Instance;
 
-/// How often the seeds are checked.
+/// How often the agent tries to contact the hosts in the setting `seeds` that send no heartbeats.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between two DNS lookups of a seed that does not answer.
 const MAX_PAUSE: Duration = Duration::from_secs(60);

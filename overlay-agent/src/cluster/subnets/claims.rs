@@ -1,14 +1,14 @@
-//! Manages this host's claims. A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from
-//! which only that host assigns addresses. The module is a state machine without I/O, whose inputs are the time and the
-//! other hosts' claims.
+//! Chooses this host's host subnets: the ranges of an overlay's subnet from which only this host assigns addresses.
 //!
-//! A new claim is announced by gossip, and comes into use a second later. If two hosts have claimed the same host
-//! subnet, the earlier claim wins. If both claims are new, the lower host id wins. The loser takes the next free
-//! subnet. So two hosts can use the same subnet only during a network partition. Afterwards, the loser gets another
-//! subnet for its new containers.
+//! For example, if `host_prefixes` maps the overlay's subnet 10.94.0.0/16 to 24, this host may get 10.94.7.0/24. A host
+//! "claims" such a range by announcing it to the other hosts, and starts to use it a second later. `Claim::subnets` has
+//! that start time (`since`) for each host subnet, or `None` while the host still waits.
 //!
-//! `Claim::subnets` maps each host subnet to the Unix time since which it is in use (`since`), or to `None` while the
-//! claim is new. `host_prefixes` maps each divided subnet to the prefix length of its host subnets.
+//! If two hosts claim the same host subnet, the earlier start time wins. If both still wait, the lower host id wins.
+//! The loser claims the next free host subnet. So two hosts can use the same range only during a network partition.
+//! After the partition, the loser gets another range for its new containers.
+//!
+//! The module is a state machine without I/O. Its inputs are the time and the other hosts' claims.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -29,20 +29,20 @@ use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
 
-/// How long this host waits between announcing a host subnet and using it, so that competing reservations can arrive.
+/// How long this host waits between claiming an address range and using it, so that competing claims can arrive.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
-/// How often [`OwnClaim::used`] is updated, in seconds.
+/// How often this host renews the claim on its address ranges while the network has local containers, in seconds.
 const USED_INTERVAL: u64 = 3600;
 
-/// This host's claims on host subnets, in all networks.
+/// The address ranges (host subnets) that this host claims for its containers, in all networks.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Claims {
     pub(in crate::cluster) networks: BTreeMap<Vni, OwnClaim>,
-    /// When each newly reserved host subnet was announced by gossip. The subnet may be used `CLAIM_TIME` later.
+    /// When this host announced each host subnet that it does not use yet. It may use the subnet `CLAIM_TIME` later.
     announced: HashMap<(Vni, IpNet), Instant>,
 }
 
-/// This host's reservation of host subnets in one network, which expires 30 days after its last use.
+/// The address ranges that this host claims in one network. They expire after 30 days without a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
@@ -62,20 +62,20 @@ pub(in crate::cluster) struct Competition<'a> {
 /// The order of claims. If several hosts have claimed one host subnet, it belongs to the host with the lowest rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Since when the host has used the subnet (Unix time). `u64::MAX` if the claim is still new.
+    /// Since when the host has used the subnet (Unix time). `u64::MAX` if the host does not use it yet.
     since: u64,
     id: HostId,
     address: SocketAddr,
 }
 
-/// The error that all per-host ranges (host subnets) in the contained subnet are taken.
+/// The error that an overlay's subnet has no free address range left for this host. The field is the overlay's subnet.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
 /// The outcome of a claim on a host subnet.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Settled {
-    /// No host has contradicted the claim, so the subnet is in use.
+    /// No other host had a better claim during the waiting time, so this host starts to use the subnet.
     Won,
     /// Another host has won the subnet before this host began to use it.
     Yielded,
@@ -107,7 +107,7 @@ impl Claims {
         self.iter().map(|(vni, claim)| (vni, claim.clone())).collect()
     }
 
-    /// Sets the definition of a network, without claiming a host subnet. A claim under its previous VNI ends.
+    /// Stores a network's settings without claiming addresses. If its VNI has changed, drops the claim for the old VNI.
     pub(in crate::cluster) fn define(&mut self, network: OverlayDefinition, unix_time: u64) -> &mut Claim {
         self.networks.retain(|vni, own_claim| *vni == network.vni || own_claim.claim.network.name != network.name);
         let claim = Claim { network: network.clone(), subnets: BTreeMap::new() };
@@ -116,8 +116,10 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Claims a new host subnet in each subnet where this host has none, or is running out of addresses. Host subnets
-    /// that the request sets explicitly are in use at once. Returns whether the claim has changed.
+    /// Claims a new address range (host subnet) in each of the overlay's subnets where this host has none, or is
+    /// running out of addresses. Returns whether the claim has changed.
+    ///
+    /// Ranges that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
     pub(in crate::cluster) fn claim(
         &mut self,
         check: &Check,
@@ -143,8 +145,8 @@ impl Claims {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
-            // Reserve a further host subnet as soon as only an eighth of the addresses is free. A reservation takes a
-            // second, so waiting until no address is left would delay an ADD.
+            // Claim a further host subnet as soon as only an eighth of the addresses is free. A claim takes effect
+            // after a second, so waiting until no address is left would delay an ADD.
             if size > 0 && free > size / 8 + usage.count_pending() {
                 continue;
             }
@@ -157,7 +159,7 @@ impl Claims {
                 continue;
             }
 
-            // Try first the host subnet that the last bits of this host's tunnel address select.
+            // The first candidate is computed from the last bits of this host's VXLAN source address (`check.local`).
             let preferred = preferred_host_subnet(subnet, prefix, check.local);
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
@@ -169,7 +171,7 @@ impl Claims {
         Ok(before.as_ref() != Some(claim))
     }
 
-    /// Records that all claims were sent to the other hosts, which starts the [`CLAIM_TIME`] of new claims.
+    /// Starts the waiting time of each newly claimed host subnet. Call this after sending the claims to other hosts.
     pub(in crate::cluster) fn mark_announced(&mut self, now: Instant) {
         for (vni, own_claim) in &self.networks {
             for (host_subnet, _) in own_claim.claim.subnets.iter().filter(|(_, since)| since.is_none()) {
@@ -229,15 +231,14 @@ impl Claims {
             has_expired = true;
             own_claim.claim.subnets.clear();
             own_claim.used = unix_time;
-            // Keep advertising the definition of a network from `network create`: it exists until `network rm`.
+            // A network from `network create` exists until `network rm`, so keep advertising its settings.
             own_claim.claim.network.is_from_command()
         });
         has_expired
     }
 
-    /// Moves the start time of this host's older subnet reservations forward to `unix_time`. The earlier reservation
-    /// wins a conflict, so hosts that took the same subnets before `unix_time` keep them. Returns whether any time has
-    /// changed.
+    /// Makes this host's claims count as made no earlier than `unix_time`. The earlier claim wins a conflict, so hosts
+    /// that took the same subnets before `unix_time` keep them. Returns whether any claim has changed.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
@@ -274,8 +275,8 @@ impl Claims {
         })
     }
 
-    /// Whether each subnet has a free address for one more container. While a further host subnet is being claimed, the
-    /// addresses of ADDs in progress count as used.
+    /// Whether this host has a free address in each of the overlay's subnets. While this host waits for a further
+    /// address range, the addresses of ADDs in progress count as used.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -287,7 +288,7 @@ impl Claims {
         })
     }
 
-    /// Returns another host that reserved addresses in `fixed` before this host did. `fixed` is an address range that
+    /// Returns another host that claimed addresses in `fixed` before this host did. `fixed` is an address range that
     /// this host's configuration sets explicitly.
     pub(in crate::cluster) fn earlier_claimant<'a>(
         &self,
@@ -313,9 +314,9 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // A host that has reserved nothing may still use the address range that 0.1.0-beta derives from the
-                // host's IP address. Such a host cannot switch to another range, so it must win any conflict. The
-                // earliest reservation wins, so give it the time 0.
+                // A host that has claimed nothing may still use the address range that version 0.1.0-beta derives from
+                // the host's IP address. Such a host cannot switch to another range, so it must win any conflict. The
+                // earliest claim wins, so give it the time 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
                 return (selected == host_subnet).then(|| Rank::of(host, 0));

@@ -1,8 +1,5 @@
-//! Divides a network's addresses between the hosts: host subnets, their free addresses, and ingress addresses.
-//!
-//! A host subnet is the range of an overlay's subnet from which one host assigns addresses. An ingress address is a
-//! virtual IP address that a host assigns to a remote container. The host DNATs load-balanced connections to that
-//! address, so that the replies return through the same host without SNAT.
+//! Gives each host its own address ranges in an overlay: for its containers (`claims`, `usage`), and for the DNAT
+//! targets of the routing mesh (`ingress`).
 
 pub(super) mod claims;
 pub(super) mod ingress;

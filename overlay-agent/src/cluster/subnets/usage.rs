@@ -12,19 +12,18 @@ use crate::networks::LocalNetwork;
 
 /// The used addresses of one network.
 pub(in crate::cluster) struct Usage<'a> {
-    /// The network on this host, if it exists.
     pub(in crate::cluster) local: Option<&'a LocalNetwork>,
     /// The number of ADDs in progress: the agent has accepted them, but their containers are not in the kernel yet.
     pub(in crate::cluster) admitted: usize,
     pub(in crate::cluster) cluster: ClusterAddresses<'a>,
 }
 
-/// Where the addresses of the other hosts are found.
+/// The source in which to look up the IP addresses that containers on other hosts use.
 pub(in crate::cluster) enum ClusterAddresses<'a> {
-    /// In the index of all addresses in the network, which includes this host's addresses.
+    /// The set of all used addresses in the network, including this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// In each host's list of endpoints. This slower source is used while the network has no index of all addresses,
-    /// for example because two endpoints have the same address.
+    /// Each other host's endpoints. This slower source is used while the network has no index of all addresses, for
+    /// example because two endpoints have the same address.
     Hosts(Vec<&'a Endpoints>),
 }
 
