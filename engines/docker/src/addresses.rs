@@ -1,9 +1,9 @@
 //! Handles Docker's calls to the IPAM driver. Each host assigns addresses from its own range of the overlay's subnet
-//! (its host subnet), like `vxlan-overlay`.
+//! (its host subnet), as the CNI plugin `vxlan-overlay` does.
 //!
-//! Docker requests an address before the container has a network namespace. So the address is first reserved in
-//! `host-local` under a placeholder container id. `Join` transfers it to the container, and `DeleteEndpoint` transfers
-//! it back to a placeholder until Docker calls `ReleaseAddress`.
+//! Docker requests an address before it creates the container's endpoint. So `host-local` first reserves the address
+//! under a *placeholder*, a made-up container id. `Join` transfers the reservation to the endpoint, and
+//! `DeleteEndpoint` transfers it back to a placeholder until Docker calls `ReleaseAddress`.
 
 use std::fs;
 use std::net::IpAddr;
@@ -43,7 +43,8 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
         return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
             .with_details(format!("for example: {command}")));
     };
-    // The subnet serves as the pool's id. Docker repeats the id in later calls, which find the network by it.
+    // Use the subnet as the pool's id. `RequestAddress` and `ReleaseAddress` repeat this id, so the driver can find the
+    // network by its subnet.
     Ok(json!({"PoolID": subnet, "Pool": subnet}))
 }
 
@@ -67,13 +68,11 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // another network driver, such as Docker's `bridge`.
     let Some(network) = with_subnet(subnet)? else {
         let Some(requested) = requested else {
-            return Err(Error::config(format!(
-                "the IPAM driver {DRIVER} works only with the network driver of this name"
-            ))
-            .with_details(format!(
-                "remove the network, and use: {}",
-                command(runtime, &[subnet], &NetworkSettings::default())
-            )));
+            return Err(Error::config(format!("the IPAM driver {DRIVER} works only with the network driver {DRIVER}"))
+                .with_details(format!(
+                    "remove the network, and use: {}",
+                    command(runtime, &[subnet], &NetworkSettings::default())
+                )));
         };
         // A request for a specific address before the network exists comes from `--aux-address`.
         return Err(Error::config(format!("--aux-address {requested} is not supported"))
@@ -84,31 +83,37 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Some(address) = requested {
         disconnect_earlier_holder(runtime, &network, address)?;
     }
-    // After a crash, dockerd deletes old namespaces without calling the driver, some of them only after
-    // `Plugin.Activate`. Free their addresses, so that the restarted containers get them back.
+    // After a crash, dockerd deletes its old containers' network namespaces without calling the driver. The clean-up in
+    // `Plugin.Activate` runs too early to notice all of them. Disconnect the remaining old endpoints here, so that the
+    // restarted containers get their addresses back.
     if system::lock::is_docker_starting()
         && let Err(error) = disconnect_ended(runtime, &network)
     {
-        eprintln!("{error}");
+        eprintln!("cannot disconnect the stale endpoints of network {}: {error}", network.name);
     }
     let (identity, request_kind) = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // If a `ReleaseAddress` call was lost, the address is still reserved under a placeholder container id. Releasing it
-    // is safe: if two containers start with the same address, `Join` refuses the second.
+    // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder container id, so
+    // release it. This is safe even if the placeholder stands for another starting container: `Join` refuses the second
+    // container with the same address.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
 
     let reservation = reservation(runtime, &network, requested)?;
-    // Let the overlay's driver parse the request, so that `host-local` gets the same address ranges as in an ADD.
+    // Take the `ipam` section from the plugin `vxlan-overlay`, which limits the address ranges to this host's share of
+    // the overlay's subnet.
     let overlay: Overlay = plugin::read_driver(&reservation)?;
     let ipam =
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
-    // Docker asks for IPv4 and IPv6 addresses separately.
+    // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
     let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
-    let address = address.ok_or_else(|| Error::internal(format!("host-local has returned no address in {subnet}")))?;
+    let address = address.ok_or_else(|| {
+        Error::internal(format!("host-local has returned no address in {subnet}"))
+            .with_details("this is a bug in cnm, please report it")
+    })?;
     Ok(json!({"Address": with_prefix(address, subnet)}))
 }
 
@@ -120,8 +125,9 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
     let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
-    // Ask Docker whether the endpoint with this address is stale, unless a deleted namespace already proves it.
-    // Avoiding the request matters while dockerd starts: it restarts containers before its API responds.
+    // The endpoint that has the address (`holder`) is stale if its namespace is deleted, or if Docker's API does not
+    // list it. Check the namespace first, because the API does not respond while a starting dockerd restarts
+    // containers.
     if Locator::default().netns_state(&holder) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
         if let Some(name) = info.container_name(&holder.container_id) {
@@ -134,8 +140,9 @@ fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address
 
 /// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
 pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Value, Error> {
-    // A network's name is saved when its first container starts, at the latest. So a network without a name has had no
-    // container, and Docker is only releasing the gateway's address. Skip that address: it was never reserved.
+    // Skip a network whose name the driver has not saved yet. Such a network has had no container, because a
+    // container's start saves the name. So Docker can only be releasing the gateway's address, which was never
+    // reserved.
     if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
@@ -146,8 +153,10 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     Ok(json!({}))
 }
 
-/// Releases an address if it is reserved under a placeholder container id. The caller must hold the network's lock, so
-/// that no other container takes the address before the intended container does.
+/// Releases an address if it is reserved under a placeholder container id.
+///
+/// A caller that reserves the address again must hold the network's lock during both steps, so that no other container
+/// takes the address in between.
 pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     match host_local::find_container(&network.name, address)? {
         Some(holder) if holder.starts_with(PLACEHOLDER) => {
@@ -164,8 +173,8 @@ pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
 /// If another container has the address.
 pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     let Some(subnet) = network.ip_subnets().into_iter().find(|subnet| subnet.contains(&address)) else { return Ok(()) };
-    // `address` may be host-local's default gateway, which host-local refuses to reserve. So declare some other address
-    // as the gateway.
+    // host-local refuses to reserve the gateway's address, which defaults to the subnet's first address. `address` may
+    // be that first address, so declare another address as the gateway.
     let gateway = subnet.hosts().rfind(|other| *other != address);
     let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
     let request = reservation(runtime, network, Some(address))?;
@@ -179,7 +188,7 @@ fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpA
         conf["runtimeConfig"] = json!({"ips": [address]});
     }
     let number = fs::read_to_string("/proc/sys/kernel/random/uuid")
-        .map_err(|error| Error::new(Code::Io, format!("cannot read a random number: {error}")))?;
+        .map_err(|error| Error::new(Code::Io, format!("cannot read /proc/sys/kernel/random/uuid: {error}")))?;
     let stdin = conf.to_string().into_bytes();
     Ok(Request {
         command: Command::Add,

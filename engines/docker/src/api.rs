@@ -45,13 +45,13 @@ pub(crate) struct IpamConfig {
     pub(crate) ip_range: Option<IpNet>,
 }
 
-/// An endpoint in the description of a network or a container.
+/// An endpoint in the response to `docker network inspect` or `docker container inspect`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct EndpointInfo {
     #[serde(rename = "EndpointID")]
     pub(crate) id: String,
-    /// The name of the container. Only in the description of a network.
+    /// The container's name. It is set only in the response to `docker network inspect`.
     pub(crate) name: String,
     /// The container's DNS names in this network. Docker reports them since version 25.
     #[serde(rename = "DNSNames")]
@@ -159,8 +159,8 @@ pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
     Ok(containers)
 }
 
-/// Lists the newest `limit` containers of a network that do not run, which includes the starting containers. `network`
-/// has the network's name and id, because a container may refer to either.
+/// Lists a network's stopped and starting containers, at most the newest `limit`. `network` has the network's name and
+/// id, because a container's configuration may contain either.
 ///
 /// # Errors
 /// If Docker does not answer in time.
@@ -174,7 +174,8 @@ pub(crate) fn stopped_containers(
     Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
 }
 
-/// Whether Docker responds in time to the inspection of a container. It does not while it connects the container.
+/// Whether `docker inspect` of a container responds within `timeout`. dockerd locks a container while connecting it to
+/// a network, and the inspection waits for that lock.
 pub(crate) fn is_unlocked(id: &str, timeout: Duration) -> bool {
     http::send_get(SOCKET, &format!("/containers/{id}/json"), timeout)
         .and_then(|mut connection| connection.read_exact(&mut [0]))
@@ -187,7 +188,9 @@ pub(crate) fn wait_until_started() {
 }
 
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {
-    let document = http::get(SOCKET, path, timeout)
-        .map_err(|error| Error::new(Code::TryAgain, format!("Docker does not answer at {SOCKET}: {error}")))?;
+    let document = http::get(SOCKET, path, timeout).map_err(|error| {
+        Error::new(Code::TryAgain, format!("Docker does not answer at {SOCKET}: {error}"))
+            .with_details("check `systemctl status docker`, and try again when Docker has started")
+    })?;
     document.as_ref().map(parse).transpose()
 }

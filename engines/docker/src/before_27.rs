@@ -1,9 +1,10 @@
-//! Connects a container before its network namespace exists: Docker before version 27 creates the namespace after
-//! `Join`, and then takes an interface from the host.
+//! Connects a container whose network namespace does not exist yet. Docker before version 27 creates the namespace
+//! after `Join`, and expects the driver to leave an interface on the host.
 //!
-//! The plugins connect a temporary namespace instead. The driver then moves the interface to the host. Docker moves it
-//! into the container, and sets its name and addresses. Each move resets the interface's other settings, such as its
-//! routes, so `container::describe` restores them after the container has started.
+//! CNI plugins need a namespace, so the driver runs them on a temporary namespace, and then moves the new interface to
+//! the host. Docker moves the interface into the container, and sets its name and addresses. Each move resets the
+//! interface's other settings, such as its routes. `container::update_after_join` restores them after the container has
+//! started.
 
 use std::io;
 use std::path::Path;
@@ -20,14 +21,14 @@ use networks::connect::attach::Connector;
 use networks::store::docker::START_TIMEOUT;
 use serde_json::{Value, json};
 
-/// The last character of every interface name. Docker builds the name from the driver's prefix and a counter for that
-/// prefix. The counter is always 0, because each endpoint gets a unique prefix.
+/// The digit that Docker appends to the interface name prefix from the `Join` response: `cnm` becomes `cnm0`. Docker
+/// counts per prefix, and the driver uses each prefix only once in a container.
 const NUMBER: char = '0';
 /// How often to check, while waiting for a container's namespace, that Docker has not deleted the endpoint.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the first of `cnm0`, `cnm10`, `cnm20`, … that no attachment in the namespace uses. Docker appends the final
-/// 0 itself, so the names must differ in their prefixes.
+/// Returns the first interface name among `cnm0`, `cnm10`, `cnm20`, … that no attachment in `netns` uses. The driver
+/// chooses only the prefix (`cnm`, `cnm1`, `cnm2`), and Docker appends the 0.
 pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
     let mut name = format!("cnm{NUMBER}");
     let mut index = 0;
@@ -38,8 +39,10 @@ pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
     name
 }
 
-/// Connects a temporary namespace, and saves the attachment with the path of the container's future namespace. Returns
-/// the response to `Join`.
+/// Runs ADD on a temporary namespace, and moves the new interface to the host, where Docker picks it up. Returns the
+/// response to `Join`.
+///
+/// The saved attachment has the path of the namespace that Docker will create for the container.
 ///
 /// # Errors
 /// If any step fails. The completed steps are then undone.
@@ -59,8 +62,9 @@ pub(crate) fn connect(
     let temporary = Attachment { netns: named_netns::path(&name).to_string_lossy().into_owned(), ..attachment.clone() };
     // Save the attachment first, so that the clean-up finds the temporary namespace if this process is killed.
     runtime.cache.write(&temporary)?;
-    named_netns::create(&name)
-        .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot create {name}: {error}")))?;
+    named_netns::create(&name).map_err(|error| {
+        Error::new(Code::InvalidNetns, format!("cannot create the network namespace {name}: {error}"))
+    })?;
 
     let connected = connector.connect(network, &temporary, |result| {
         move_to_host(&temporary, &name)?;
@@ -71,19 +75,20 @@ pub(crate) fn connect(
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
-/// Waits until Docker has created the namespace of a container that `Join` has connected, and opens the resolver's
-/// sockets there.
+/// Waits until Docker has created a container's network namespace, and makes cnm's DNS resolver listen in it.
 ///
-/// `container::describe` would open the sockets only after the container has started, so the container's first DNS
-/// queries would fail. Docker does not wait for this function. But opening the sockets takes much less time than Docker
-/// needs between creating the namespace and starting the container.
+/// ADD has opened the resolver's sockets in a temporary namespace. They must move before the container starts, or its
+/// first DNS queries fail. Docker does not wait for the move, but needs much longer to start the container.
+///
+/// Does nothing with Docker 27 or later, where ADD already runs on the container's namespace.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();
     // Stop waiting if the saved attachment disappears: Docker deletes the endpoint of a container that cannot start.
     while start.elapsed() < START_TIMEOUT && runtime.cache.read_again(attachment).is_some() {
-        let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL)
-            .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot wait for {netns}: {error}")))?;
+        let is_created = named_netns::wait_for_namespace(Path::new(netns), ENDPOINT_INTERVAL).map_err(|error| {
+            Error::new(Code::InvalidNetns, format!("cannot wait for the network namespace {netns}: {error}"))
+        })?;
         if is_created {
             return Ok(dns::move_sandbox(&Owner::new(network, container_id, ifname), netns)?);
         }
@@ -91,7 +96,8 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
     Ok(())
 }
 
-/// Returns the name of an endpoint's temporary namespace. The interface has the same name while it is on the host.
+/// Returns the name of the temporary namespace in which an endpoint's interface is created. The interface gets this
+/// name, too, while it waits on the host for Docker.
 fn temporary_name(endpoint: &str) -> String {
     format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
 }
@@ -116,6 +122,9 @@ pub(crate) fn remove_temporary(endpoint: &str) -> Result<(), Error> {
 fn move_to_host(attachment: &Attachment, name: &str) -> Result<(), Error> {
     let mut kernel = Sandbox::at(&attachment.netns).open()?;
     let link = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))?;
-    let link = link.ok_or_else(|| Error::internal(format!("the plugins have not created {}", attachment.ifname)))?;
+    let link = link.ok_or_else(|| {
+        Error::internal(format!("the CNI plugins have not created the interface {}", attachment.ifname))
+            .with_details("this is a bug in cnm, please report it")
+    })?;
     Ok(kernel.move_link(Netns::Sandbox, link.index, name)?)
 }

@@ -26,25 +26,26 @@ use crate::before_27;
 /// not starting containers. Errors are only logged, so that one damaged network does not disable the driver.
 pub(crate) fn clean_up(runtime: &Runtime) {
     if let Err(error) = clean_networks(runtime) {
-        eprintln!("{error}");
+        eprintln!("cannot remove the stale endpoints of Docker's networks: {error}");
     }
 }
 
 fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
+    // `descriptions` returns the configurations of all networks: Docker's, podman's and cnm's own.
     let networks = multi_engine::descriptions(runtime)?;
     let attachments = runtime.attachments()?;
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
-        // Disconnect stopped containers explicitly: the kernel deletes a namespace with a delay, and until then `prune`
-        // would keep its container.
+        // Disconnect stopped containers before calling `prune`. The kernel destroys a deleted namespace with a delay,
+        // and until then `prune` would treat the container as running.
         let has_ended = |attachment: &&Attachment| {
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);
         let disconnected = ended.try_for_each(|attachment| disconnect(runtime, network, attachment));
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
-            eprintln!("{error}");
+            eprintln!("cannot remove the stale endpoints of network {}: {error}", network.name);
         }
-        // Delete the endpoint files that have no attachment.
+        // Delete the files that `CreateEndpoint` has saved for endpoints that are not connected.
         let connected = runtime.attachments()?;
         saved::delete_endpoints(&network.metadata.id, |id| {
             connected.iter().all(|attachment| attachment.container_id != id)
@@ -57,7 +58,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
 /// starts containers.
 pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     for attachment in runtime.attachments_to(&network.name)? {
-        // Before Docker 27, a starting container has no namespace yet.
+        // Skip starting containers (`STARTING_UNTIL`): with Docker before version 27, their namespace is missing
+        // because it is not created yet.
         if is_endpoint(network, &attachment)
             && !attachment.capabilities.contains_key(STARTING_UNTIL)
             && !named_netns::is_namespace(Path::new(&attachment.netns))

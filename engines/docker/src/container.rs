@@ -1,8 +1,12 @@
-//! Adds a container's id, names and published ports to its attachment. Docker reports them only after the container has
-//! started.
+//! Fetches a container's id, DNS names and published ports from Docker's API, and passes them to the CNI plugins.
 //!
-//! An attachment's `container_id` is Docker's endpoint id. Until the names are added, the attachment's capabilities
-//! have the key `STARTING_UNTIL`, which `Join` sets to mark a starting container.
+//! Docker reports these details only after the container has started, so `Join` connects the container without them.
+//! The driver adds them after it has responded to `Join` (`update_after_join`). Commands like `cnm repair` make up for
+//! a missed update (`catch_up`).
+//!
+//! The details are stored in the *attachment*, cnm's saved record of the arguments and the result of ADD. Its
+//! `container_id` is Docker's endpoint id. Until the update, its capabilities have the key `STARTING_UNTIL`, which
+//! marks a starting container.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,12 +39,14 @@ use crate::{before_27, endpoint};
 ///
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
-pub(crate) fn describe_joined(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
+pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
     let Some(joined) = find_saved(runtime, &request.id)? else { return Ok(()) };
+    // With Docker before version 27, `Join` had to connect a temporary namespace, so cnm's DNS resolver listens there.
+    // Move its sockets into the container's namespace. With later versions, this does nothing.
     let moved = before_27::move_dns_sockets(runtime, &joined);
 
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
-    follow_docker(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
+    update_attachments(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
 /// Which containers [`catch_up`] updates.
@@ -48,18 +54,21 @@ pub(crate) fn describe_joined(runtime: &Runtime, request: &EndpointRequest) -> R
 pub enum Containers {
     /// Only containers whose names and ports have not been fetched from Docker yet.
     New,
-    /// All containers, because Docker does not notify the driver when a container is renamed.
+    /// All containers. This also detects `docker rename`, which Docker does not report to the driver.
     All,
 }
 
-/// Updates the saved attachments with the names and ports from Docker's API, before a command checks or repairs them.
-/// Errors are only printed, because Docker may be stopped while its containers run.
+/// Updates the saved attachments with the containers' names and ports from Docker's API. Commands like `cnm status` and
+/// `cnm repair` call this first.
+///
+/// Errors are only printed, because dockerd may be stopped while its containers run.
 pub fn catch_up(runtime: &Runtime, containers: Containers) {
     let is_selected =
         |attachment: &Attachment| containers == Containers::All || attachment.capabilities.contains_key(STARTING_UNTIL);
+    // `descriptions` returns the configurations of all networks: Docker's, podman's and cnm's own.
     let networks = multi_engine::descriptions(runtime).unwrap_or_default();
     for network in networks.iter().filter(|network| network.metadata.origin == Origin::Docker) {
-        if let Err(error) = follow_docker(runtime, network, is_selected, api::TIMEOUT) {
+        if let Err(error) = update_attachments(runtime, network, is_selected, api::TIMEOUT) {
             eprintln!("warning: network {}: {error}", network.name);
         }
     }
@@ -67,7 +76,7 @@ pub fn catch_up(runtime: &Runtime, containers: Containers) {
 
 /// Updates the selected attachments of a network from Docker's API, and disconnects the endpoints that Docker has
 /// deleted.
-fn follow_docker(
+fn update_attachments(
     runtime: &Runtime,
     network: &NetworkConfig,
     is_selected: impl Fn(&Attachment) -> bool,
@@ -84,14 +93,22 @@ fn follow_docker(
     let Some(info) = api::network(&network.metadata.id, timeout)? else { return Ok(()) };
     // Disconnect stale endpoints first, because they may hold the ports that a new container publishes.
     let disconnected = disconnect_forgotten(runtime, network, &attachments, &info);
-    selected.into_iter().try_for_each(|attachment| describe(runtime, attachment, &info, timeout)).and(disconnected)
+    selected
+        .into_iter()
+        .try_for_each(|attachment| update_attachment(runtime, attachment, &info, timeout))
+        .and(disconnected)
 }
 
-/// Fetches the container of the attachment `listed` from Docker's API, and applies the container's names and ports.
-fn describe(runtime: &Runtime, listed: &Attachment, network: &NetworkInfo, timeout: Duration) -> Result<(), Error> {
+/// Fetches the names and ports of an attachment's container from Docker's API, and passes them to the plugins.
+fn update_attachment(
+    runtime: &Runtime,
+    listed: &Attachment,
+    network: &NetworkInfo,
+    timeout: Duration,
+) -> Result<(), Error> {
     let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
-    match apply_description(runtime, listed, &container) {
+    match apply_container_info(runtime, listed, &container) {
         // Ignore the error if the container has already exited, because its interface may be gone.
         Err(_) if !api::container(name, timeout)?.is_some_and(|container| container.state.running) => Ok(()),
         applied => applied,
@@ -99,17 +116,20 @@ fn describe(runtime: &Runtime, listed: &Attachment, network: &NetworkInfo, timeo
 }
 
 /// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
-fn apply_description(runtime: &Runtime, listed: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
-    // The network's lock makes `DeleteEndpoint` wait even if the namespace is already deleted and cannot be locked.
+fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
+    // Keep `DeleteEndpoint` from running during this update. Locking the namespace is not enough, because a deleted
+    // namespace cannot be locked. So lock the network, too.
     let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
     // The container may have been disconnected while this process waited for the locks.
     let Some(before) = runtime.cache.read_again(listed) else { return Ok(()) };
     let mut attachment = before.clone();
-    add_description(&mut attachment, container);
+    copy_container_info(&mut attachment, container);
     if attachment == before {
         return Ok(());
     }
 
+    // Record the container's id and name in `host-local`, so that the container gets its addresses back after a
+    // restart.
     let identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
 
@@ -122,8 +142,8 @@ fn apply_description(runtime: &Runtime, listed: &Attachment, container: &Contain
     runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
 
-/// Adds the addresses of `--link-local-ip`. Docker adds them only to interfaces that it moves into the container
-/// itself.
+/// Adds the addresses of `--link-local-ip` to the container's interface. Docker does not add them if the driver has
+/// created the interface directly in the container.
 fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
     let endpoints = container.network_settings.networks.values().filter(|one| one.id == attachment.container_id);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
@@ -143,7 +163,7 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
 
 /// Copies a container's id, names and ports from Docker's API response into the attachment's `CNI_ARGS` and
 /// capabilities.
-pub(crate) fn add_description(attachment: &mut Attachment, container: &ContainerInfo) {
+pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &ContainerInfo) {
     let name = container.name.trim_start_matches('/');
     attachment.args = [("IgnoreUnknown", "1"), (POD_NAME, name), (ENGINE_ID, &container.id)]
         .map(|(key, value)| (key.into(), value.into()))
@@ -153,26 +173,28 @@ pub(crate) fn add_description(attachment: &mut Attachment, container: &Container
     let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
     let names: Vec<&String> =
         endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
-    let (shared, local): (Vec<_>, Vec<_>) = ports(&settings.ports).into_iter().partition(works_on_all_hosts);
+    let (shared, local): (Vec<_>, Vec<_>) = to_port_mappings(&settings.ports).into_iter().partition(works_on_all_hosts);
 
     let capabilities = &mut attachment.capabilities;
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
     capabilities.insert("portMappings".into(), shared.into());
-    // Only Docker publishes the remaining ports. They are saved for `cnm graph`, and no plugin receives them.
+    // `local` has the ports that Docker publishes on this host only. They are saved for `cnm graph` to show, and no
+    // plugin receives them.
     capabilities.insert(DOCKERS_PORTS.into(), local.into());
 }
 
-/// Whether all hosts can publish a port: it must be TCP, and not bound to one host address. UDP does not work, because
-/// the server's replies would miss the overlay. They would take the container's default route, which uses the second
-/// interface that Docker adds.
+/// Whether the routing mesh can publish a port on all hosts: the port must be TCP, and not bound to one host address.
+///
+/// UDP does not work, because the container would send its replies by its default route. That route leads to
+/// `docker_gwbridge` instead of back into the overlay.
 fn works_on_all_hosts(mapping: &Value) -> bool {
     mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
 }
 
 /// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of
 /// `portMappings`.
-fn ports(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
+fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
     let mut mappings = Vec::new();
     for (port, bindings) in published {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));

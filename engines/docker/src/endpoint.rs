@@ -61,18 +61,20 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let network = network(runtime, request)?;
     let netns = &request.sandbox_key;
-    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?
-        .ok_or_else(|| Error::new(Code::UnknownContainer, format!("there is no endpoint {}", request.id)))?;
+    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?.ok_or_else(|| {
+        Error::new(Code::UnknownContainer, format!("{DRIVER} has no saved addresses for the endpoint {}", request.id))
+            .with_details("start or connect the container again, so that Docker creates a new endpoint")
+    })?;
 
-    // Let the plugin `tuning` set the endpoint's sysctls. Docker sets them only for an interface that it moves into the
-    // container itself.
+    // Let the plugin `tuning` set the endpoint's sysctls. Docker does not set them if the driver creates the interface
+    // directly in the container.
     let network = match sysctls.filter(|sysctls| !sysctls.is_empty()) {
         Some(sysctls) => with_sysctls(runtime, network, &sysctls)?,
         None => network,
     };
 
-    // The address is reserved under a placeholder container id, and must be released before ADD can assign it. Lock
-    // exclusively, so that no other container takes the address in between.
+    // `RequestAddress` has reserved the container's addresses under a placeholder container id. They are released
+    // below, so that ADD can assign them. Lock exclusively, so that no other container takes them in between.
     let connector = Connector::lock(runtime, &network.name, LockMode::Exclusive, netns)?;
     // Docker before version 27 creates the container's network namespace only after `Join`.
     let has_sandbox = named_netns::is_namespace(Path::new(netns));
@@ -93,7 +95,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
             ("mac".into(), json!(mac)),
             // Inform `dnsname` that Docker's embedded DNS server occupies 127.0.0.11 in the container.
             (GATEWAY_ONLY.into(), json!(true)),
-            // Docker requests no IPv6 address for a container that has switched IPv6 off.
+            // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
+            // disabled.
             (IPV4_ONLY.into(), json!(addresses.iter().all(IpAddr::is_ipv4))),
             // Mark the container as starting, until its names and ports are fetched from Docker's API.
             (STARTING_UNTIL.into(), json!(unix_time() + START_TIMEOUT.as_secs())),
@@ -118,7 +121,7 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 /// `Leave` would be too early for this, because Docker calls it before it removes the interface from the container.
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
-    // The network's file may be damaged. The saved attachment has all that DEL needs.
+    // Continue even if the network's file is damaged: the saved attachment has all that DEL needs.
     let network = network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
     if let Some(attachment) = find_saved(runtime, endpoint_id)? {
@@ -142,13 +145,13 @@ fn file(request: &EndpointRequest) -> PathBuf {
 fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl IntoIterator<Item = IpAddr>) {
     for address in addresses {
         if let Err(error) = reserve_placeholder(runtime, network, address) {
-            eprintln!("{error}");
+            eprintln!("cannot keep {address} reserved until Docker releases it: {error}");
         }
     }
 }
 
-/// Returns the CNI configuration of a request's network. The earlier `RequestAddress` call has saved the network's
-/// name.
+/// Returns the CNI configuration of an endpoint's network. Fails unless the network's name is saved, which happens in
+/// `RequestAddress` at the latest.
 pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// The timeout for reading a request. Docker sends the request as soon as it has connected.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The size limit for the headers of a message, and for the body of a request.
+/// The size limit for HTTP headers, and for the body of a request from Docker.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// Reads Docker's HTTP request. Returns the call's name from the URL path, like `NetworkDriver.Join`, and the JSON
@@ -23,7 +23,7 @@ pub(crate) fn parse_request(reader: &mut impl BufRead) -> io::Result<(String, Va
     let call = line.split(' ').nth(1).and_then(|path| path.strip_prefix('/')).unwrap_or_default().to_owned();
     let mut body = Vec::new();
     let _ = reader.take(length.min(MAX_MESSAGE_BYTES)).read_to_end(&mut body)?;
-    // Calls without arguments have no document.
+    // Calls without arguments, such as `Plugin.Activate`, have an empty body.
     let request = if body.trim_ascii().is_empty() { Value::Null } else { serde_json::from_slice(&body)? };
     Ok((call, request))
 }
@@ -40,7 +40,7 @@ pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::R
 /// Sends a GET request for `path` to a Unix socket. Returns the JSON body, or `None` for status 404.
 ///
 /// # Errors
-/// If the server does not answer within the timeout, or with an error.
+/// If the timeout expires, the status is neither 200 nor 404, or the body is not JSON.
 pub(crate) fn get(socket: &str, path: &str, timeout: Duration) -> io::Result<Option<Value>> {
     parse_answer(&mut BufReader::new(send_get(socket, path, timeout)?))
 }

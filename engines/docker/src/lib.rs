@@ -63,11 +63,13 @@ fn serve() -> Result<(), Error> {
             .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
     }
 
-    // Block signals, so that Ctrl-C or systemd ends only the running plugin, and the driver can still roll back.
+    // Block termination signals. Ctrl-C or `systemctl stop` then kills only the CNI plugin that runs as a child
+    // process, and the driver survives to roll back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
-    // A starting dockerd activates the driver, then restarts containers, and only then serves its API. The mark keeps
-    // the calls for these containers from waiting for the API.
+    // A starting dockerd calls `Plugin.Activate`, then restarts containers, and only then serves its API. Hold a file
+    // lock (`start_mark`) until the API responds. The driver processes for the restarting containers see the lock, and
+    // do not wait for the API.
     let start_mark = if call == "Plugin.Activate" { system::lock::mark_docker_starting() } else { None };
     let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
     if let Err(error) = &answer {
@@ -98,19 +100,20 @@ fn add_cluster_advice(call: &str, error: Error) -> Error {
     error
 }
 
-/// Does the work that follows the response to a call. Docker's API lists a new container or network only after the
-/// driver has responded.
+/// Does the work that must wait until the driver has responded to Docker's call. For example, Docker's API lists a new
+/// endpoint or network only after the response.
 fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
-        // After a boot, recreate the links of ingress networks, which publish ports even without local containers.
+        // After a boot, recreate the bridge and VXLAN device of each network with the option `ingress`. This host
+        // publishes the ports of such a network even if all its containers run on other hosts.
         "Plugin.Activate" => ingress::join_all(runtime, |network| network.metadata.origin == Origin::Docker),
         "NetworkDriver.CreateNetwork" => network::announce(runtime, &parse(request)?),
-        "NetworkDriver.Join" => container::describe_joined(runtime, &parse(request)?),
+        "NetworkDriver.Join" => container::update_after_join(runtime, &parse(request)?),
         _ => Ok(()),
     }
 }
 
-/// Executes a call of Docker, and returns the answer.
+/// Handles a call from Docker, and returns the JSON response.
 fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
     match call {
         // The first call after each start of Docker.

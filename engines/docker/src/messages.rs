@@ -14,8 +14,10 @@ pub const DRIVER: &str = "cnm-overlay";
 
 /// Parses JSON from Docker, and treats empty fields as missing.
 pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
-    T::deserialize(without_empty_fields(document))
-        .map_err(|error| Error::new(Code::Decoding, format!("Docker has sent unexpected JSON: {error}")))
+    T::deserialize(without_empty_fields(document)).map_err(|error| {
+        Error::new(Code::Decoding, format!("Docker has sent unexpected JSON: {error}"))
+            .with_details("please report this as a bug in cnm, with the output of `docker version`")
+    })
 }
 
 /// Removes the fields that are `null`, and the addresses that are empty strings, so that they get their defaults.
@@ -108,7 +110,7 @@ pub(crate) struct EndpointRequest {
     pub(crate) sandbox_key: String,
 }
 
-/// What Docker has chosen for the interface of an endpoint.
+/// The IP and MAC addresses that Docker passes for an endpoint's interface.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct Interface {

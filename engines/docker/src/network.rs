@@ -34,9 +34,9 @@ use crate::api;
 use crate::clean_up::{disconnect, is_endpoint};
 use crate::messages::{DRIVER, NetworkRequest, NetworkSettings};
 
-/// The pools from which Docker's own IPAM driver takes subnets that the user has not chosen.
+/// The pools from which Docker's built-in IPAM driver takes a subnet if the user gives no `--subnet`.
 const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
-/// The options that [`check_options`] refuses, and what to do instead.
+/// The network options that have no effect with Docker and are refused, with the advice for the error message.
 const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
     (
         &["com.docker.network.bridge.host_binding_ipv4"],
@@ -62,10 +62,11 @@ const CREATION_TIME: Duration = Duration::from_secs(60);
 /// How often to poll Docker's API for a new network.
 const CREATION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// `CreateNetwork`: checks a new network and saves its description.
+/// `CreateNetwork`: validates a new network, and saves its settings in a file.
 ///
 /// # Errors
-/// If the network is not valid, or its subnet is used. If an option is missing, the error has the complete command.
+/// If the network is invalid, or its subnet is in use. If `--ipam-driver` is missing, the error shows the correct
+/// `docker network create` command.
 pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let subnets: Vec<IpNet> = request.ipv4.iter().chain(&request.ipv6).filter_map(|data| data.pool).collect();
     let NetworkSettings { ref options, internal } = request.settings;
@@ -90,12 +91,13 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 
     let network = new.to_cni(&runtime.config_dir)?;
     check_bursts(&network)?;
-    // If cnm or podman has an overlay with the same subnets, Docker's network joins it. Docker has not reported the
-    // name yet, so `complete` checks later that the names match.
+    // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. The two
+    // network names must match, too. The function `complete` checks that later, because `CreateNetwork` has no name.
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && !is_any_used_by_docker(&new.subnets)
     {
-        // Copy the options now, because cnm or podman may remove its network before Docker starts a container.
+        // Copy the existing overlay's options right away, because the user may remove that overlay from `cnm` or podman
+        // before Docker starts its first container.
         let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
         multi_engine::inherit_options(&mut joined, Origin::Docker, &networks)?;
         check_inherited_options(&new, &joined)?;
@@ -127,7 +129,7 @@ fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error> {
     Err(Error::config(msg).with_details("use one larger subnet"))
 }
 
-/// Whether a Docker network that this driver has saved already has one of these subnets.
+/// Whether an existing Docker network with this driver uses one of `subnets`.
 fn is_any_used_by_docker(subnets: &[IpNet]) -> bool {
     let docker_networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
     docker_networks.flat_map(|network| network.subnets).any(|subnet| subnets.contains(&subnet))
@@ -147,7 +149,7 @@ fn check_subnets_are_free(
     let subnets = new.to_new_network().subnets;
     match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
         Ok(_) => Ok(()),
-        // Replace the usual advice to omit `--subnet`, because Docker's driver requires a subnet.
+        // Replace the error's advice to omit `--subnet`: with Docker, an overlay requires `--subnet`.
         Err(failure) if failure.cause == Cause::SubnetInUse => {
             Err(failure.error.with_details("choose another --subnet"))
         }
@@ -155,13 +157,14 @@ fn check_subnets_are_free(
     }
 }
 
-/// Fails if Docker's network joins an existing overlay that restricts outbound traffic, and the user has not repeated
-/// the restricting option. `stated` has the settings from `docker network create`. `joined` also has the settings that
-/// are inherited from the existing overlay.
+/// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
 ///
-/// An inherited restriction would silently have no effect, because Docker's containers use Docker's own gateway and
-/// resolver. With `--internal`, Docker enforces the restriction itself. Repeating another option only confirms that the
-/// user knows that it has no effect.
+/// `stated` has the settings from `docker network create`. `joined` has these settings plus the settings inherited from
+/// the existing overlay. An inherited restriction has no effect, because Docker's containers use Docker's own gateway
+/// and resolver. So the user must repeat the restriction in `docker network create`:
+///
+/// - `--internal` makes Docker enforce the restriction itself.
+/// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
 fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
     let name = &joined.name;
     if stated.internal {
@@ -179,7 +182,7 @@ fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Resul
             let msg =
                 format!("network {name} has {option}={value}, but Docker's containers leave it by docker_gwbridge");
             return Err(Error::config(msg).with_details(format!(
-                "to confirm that the option has no effect in Docker, create it with -o {option}={value}"
+                "to accept that the option has no effect in Docker, create the network with -o {option}={value}"
             )));
         }
     }
@@ -224,8 +227,10 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
     Ok(())
 }
 
-/// `DeleteNetwork`: removes a network. Sandboxes that `cnm connect` added are disconnected, because Docker deletes the
-/// network even if the driver refuses. They stay connected if cnm or podman has the same network.
+/// `DeleteNetwork`: removes a network.
+///
+/// Namespaces that were added with `cnm connect` may still use the network. Refusing would not help them, because
+/// Docker ignores the driver's error. So they are disconnected, unless `cnm` or podman also defines this overlay.
 pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Value, Error> {
     let file = saved::path(&request.id);
     let _lock = runtime.lock_configurations()?;
@@ -244,7 +249,8 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     Ok(json!({}))
 }
 
-/// Recovers the configuration of the network `id`, whose file is damaged. Each saved attachment has a copy of it.
+/// Recovers the configuration of the network `id`, whose file is damaged. Each saved attachment contains a copy of its
+/// network's configuration.
 fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
     let attachments = runtime.attachments()?;
     let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
@@ -262,7 +268,7 @@ fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
 /// Removes a network that Docker has deleted, and the stale state of its endpoints.
 pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
-    // If cnm or podman has the same network, disconnect only Docker's own endpoints.
+    // If `cnm` or podman also defines this overlay on this host, disconnect only Docker's containers.
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
     attached_to(&attachments, &network.name)
         .filter(|attachment| !is_shared || is_endpoint(network, attachment))
@@ -273,7 +279,8 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 
 /// Removes the saved networks that Docker does not know, for example because its data directory was deleted.
 fn forget_deleted_networks(runtime: &Runtime) {
-    // Keep a recently saved network without a name: Docker may still be creating it, so its API does not list it yet.
+    // A network that was saved recently and has no name yet may be missing in Docker's API only because Docker is still
+    // creating it. Keep such a network.
     let is_new = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
@@ -284,7 +291,7 @@ fn forget_deleted_networks(runtime: &Runtime) {
             && matches!(api::network(&network.id, api::TIMEOUT), Ok(None))
             && let Err(error) = remove(runtime, &network)
         {
-            eprintln!("{}: {error}", file.display());
+            eprintln!("{}: cannot remove this network, which Docker has deleted: {error}", file.display());
         }
     }
 }
@@ -309,8 +316,10 @@ pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error>
         .with_details(format!("remove that network with `docker network rm {}`, and create it again", short_id(&id))))
 }
 
-/// Returns a network's CNI configuration. The first call fetches the name, IP ranges and labels from Docker's API, and
-/// saves them. The name is needed for the default VNI: unlike Docker's network id, it is the same on all hosts.
+/// Returns a network's CNI configuration. If the network's file has no name yet, fetches the name, IP ranges and labels
+/// from Docker's API, and saves them.
+///
+/// The name is needed because the default VNI is derived from it. Docker's network id differs from host to host.
 ///
 /// # Errors
 /// If Docker does not report the name, or the network conflicts with an existing network.
@@ -321,13 +330,16 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     let info = api::network(&network.id, api::TIMEOUT)?;
     let _lock = runtime.lock_configurations()?;
     if let Some(saved) = saved::read::<DockerNetwork>(&network.file())?.filter(|saved| saved.name.is_some()) {
-        // The concurrent start of another container has already saved the name.
+        // Another driver process has saved the network's name while this process waited for the lock.
         return saved.to_cni(&runtime.config_dir);
     }
 
     // The network may have been removed while this process waited for the lock.
     let info = if network.file().exists() { info } else { None };
-    let info = info.ok_or_else(|| Error::new(Code::Internal, format!("Docker has no network {}", network.id)))?;
+    let info = info.ok_or_else(|| {
+        Error::new(Code::Internal, format!("Docker has no network {}", network.id))
+            .with_details("it was removed or is still being created; check `docker network ls`, and try again")
+    })?;
     let name = &info.name;
     cni::validate_network_name(name).map_err(|_| {
         Error::config(format!("an overlay cannot have the name {name:?}"))
@@ -341,13 +353,13 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     if let Some(other) = find_overlay_with(&networks, &network.subnets).filter(|other| other.name != *name) {
         return Err(Error::config(format!("network {name} has the subnet of the network {}", other.name))
             .with_details(format!(
-                "remove it, and create it again with another --subnet, or with the name {} to join that network",
+                "remove {name}, and create it again with another --subnet, or with the name {} to join that network",
                 other.name
             )));
     }
 
     let mut new = network.to_new_network();
-    // `existing` is the overlay with the same name that cnm or podman already has on this host.
+    // `existing` is the overlay with the same name, if `cnm` or podman has created one on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Docker, &networks)?;
     check_inherited_options(&network, &new)?;
     network.options = new.options;
@@ -359,7 +371,8 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     }
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
-    // Repeat the check of `create` with the real name, so that the agent compares the network with running containers.
+    // `CreateNetwork` ran this check without the network's name. With the name, `overlay-agent` can compare the
+    // settings with the settings that the network's running containers use.
     check_configuration(runtime, &cni)?;
     network.write()?;
     // Advertise the overlay's settings to the other hosts.
@@ -367,9 +380,11 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     Ok(cni)
 }
 
-/// Fetches and saves the names of Docker networks that have none yet, if `is_wanted` accepts the name. The name is
-/// missing for a moment after `docker network create`, and in unused networks of versions before 0.4.0. Ignores errors,
-/// because Docker may be stopped.
+/// Completes the saved Docker networks that lack their name: fetches each name from Docker's API, and saves it if
+/// `is_wanted` accepts it. Ignores errors, because Docker may be stopped.
+///
+/// The name is missing for a moment after `docker network create`. It is also missing if cnm before 0.4.0 created the
+/// network, and no container has used the network since.
 pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
     let unnamed =
         saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());

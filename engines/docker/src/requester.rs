@@ -1,8 +1,11 @@
 //! Finds out for which container Docker requests an address, so that the container gets its earlier address back.
 //!
-//! Since version 29, `RequestAddress` has the container's name. Earlier versions name no container, but lock a
-//! container while they connect it. So the driver inspects the possible containers, and rules out each container for
-//! which Docker's API responds.
+//! Since Docker 29, `RequestAddress` has the container's name. With earlier versions, the driver finds the container by
+//! elimination. dockerd locks a container while connecting it, and `docker inspect` blocks on that lock. So the driver
+//! inspects the *candidates*, the network's stopped and recently disconnected containers, and rules out each candidate
+//! whose inspection returns.
+//!
+//! A `Holder` is host-local's record of which container had an address last.
 
 use std::sync::mpsc;
 use std::thread;
@@ -18,19 +21,22 @@ use crate::messages::AddressRequest;
 
 /// The option of `RequestAddress` with the container's name, since Docker 29.
 const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
-/// The timeout for listing containers. After it, the container gets an address without being identified.
+/// The timeout for listing a network's containers through Docker's API. If it expires, the driver guesses which
+/// container is requesting an address.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the inspection of a container. The driver waits this long only if Docker starts several
-/// containers at once.
+/// How long `docker inspect` may take before the container counts as locked, which means that dockerd is connecting it.
+/// The driver waits this long only if several containers are locked at once.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// How many of a network's stopped containers are inspected, beginning with the newest.
+/// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
-/// How many of the containers that have left a network last are inspected. They may be running, after
-/// `docker network disconnect`.
+/// How many recently disconnected containers are inspected to find the container that requests an address. The list of
+/// stopped containers misses the ones that still run after `docker network disconnect`.
 const MAX_DISCONNECTED: usize = 8;
 
-/// Returns the container for which Docker requests an address. The identity is empty if the container has no earlier
-/// address to get back, and is a guess if several containers are possible.
+/// Returns the id and name of the container for which Docker requests an address.
+///
+/// Docker before version 29 does not name the container. The result is then a guess if several containers start at
+/// once, and may be empty if there is no earlier address to give back.
 pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Result<(Identity, RequestKind), Error> {
     if let Some(name) = request.options.get(ENDPOINT_NAME).and_then(Value::as_str) {
         return Ok((Identity::new("", name), RequestKind::Named));
@@ -41,19 +47,29 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
 
     let mut holders = host_local::earlier_holders(&network.name)?;
     holders.retain(|holder| request.subnet.contains(&holder.address));
-    // While dockerd starts, it restarts containers before its API responds.
+    // Do not query the API of a starting dockerd: it responds only after it has restarted its containers.
     let candidates = if system::lock::is_docker_starting() {
         None
     } else {
-        find_candidates(network, &holders).inspect_err(|error| eprintln!("{error}")).ok()
+        find_candidates(network, &holders)
+            .inspect_err(|error| {
+                eprintln!("cannot identify the starting container, so its address may change: {error}");
+            })
+            .ok()
     };
     Ok((choose(candidates.as_deref(), &holders), RequestKind::Anonymous))
 }
 
-/// Chooses the container that gets an address. Among several `candidates`, or among all containers if the candidates
-/// are unknown, chooses the container that has released its address last. `holders` has the latest release first.
+/// Chooses the container that Docker is most likely requesting an address for.
+///
+/// - With one candidate: that candidate.
+/// - With several candidates: the candidate that released an address most recently.
+/// - With `None` (Docker's API is unavailable): whichever container released an address most recently.
+///
+/// `holders` lists the free addresses with their last containers, most recently released first.
 fn choose(candidates: Option<&[Identity]>, holders: &[Holder]) -> Identity {
-    // A guess must not give away a static address, or the address of another engine's container.
+    // A wrong guess gives one container's earlier address to another container. So consider only addresses that Docker
+    // requested without naming a container (`Anonymous`). That excludes static addresses and podman's addresses.
     let mut guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
     let identity = match candidates {
         Some([container]) => Some(container),
@@ -65,8 +81,10 @@ fn choose(candidates: Option<&[Identity]>, holders: &[Holder]) -> Identity {
     identity.cloned().unwrap_or_default()
 }
 
-/// Returns the containers that Docker may be connecting to a network at this moment. Stops ruling containers out when
-/// none of the rest is among `holders`, the containers whose earlier address is free.
+/// Returns the containers that Docker may be connecting to a network at this moment.
+///
+/// `holders` lists the free addresses with their last containers. The search ends early if no remaining candidate is in
+/// that list, because there is then no address to give back.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
     let stopped = api::stopped_containers([&network.name, network_id], MAX_STOPPED, LIST_TIMEOUT)?;
@@ -90,10 +108,12 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         candidates.retain(|candidate| candidate.id != id);
     }
 
-    // A container that has its endpoint needs no address, although it stays locked until it runs.
+    // Rule out the containers that already have an endpoint in this network, and so an address. The inspections do not
+    // rule them out, because dockerd keeps a container locked until it runs.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
-    // Even the last candidate can be unlocked: `docker network connect` may be adding a running container.
+    // Also rule out the candidates whose inspection has returned in the meantime. This may leave no candidate:
+    // `docker network connect` can request an address for a running container that never was a candidate.
     for id in unlocked_ids.try_iter() {
         candidates.retain(|candidate| candidate.id != id);
     }
@@ -109,11 +129,14 @@ fn inspect_all(containers: &[Identity]) -> Result<mpsc::Receiver<String>, Error>
         let sender = sender.clone();
         let spawned = thread::Builder::new().spawn(move || {
             if api::is_unlocked(&id, INSPECT_TIMEOUT) {
-                // Ignore the error: the receiver is dropped when one candidate is left.
+                // Ignore a send error: the caller drops the receiver as soon as it needs no more results.
                 let _ = sender.send(id);
             }
         });
-        spawned.map_err(|error| Error::internal(format!("cannot start a thread: {error}")))?;
+        spawned.map_err(|error| {
+            Error::internal(format!("cannot start a thread: {error}"))
+                .with_details("check the host's free memory and process limits, and start the container again")
+        })?;
     }
     Ok(receiver)
 }

@@ -58,7 +58,7 @@ fn a_container_has_the_names_and_ports_that_docker_reports() {
         },
     });
     let mut attachment = Attachment { network: "shop".into(), container_id: "2".into(), ..Attachment::default() };
-    container::add_description(&mut attachment, &super::parse(&container).unwrap());
+    container::copy_container_info(&mut attachment, &super::parse(&container).unwrap());
     assert_eq!(libcni::container::name(&attachment), Some("web"));
     assert_eq!(libcni::container::engine_id(&attachment), Some("77f2a2"));
     let expected = json!({
