@@ -61,8 +61,8 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
     connected
 }
 
-/// Appends the host's DNS search domains for a container on the host's LAN. podman normally adds these domains itself,
-/// but not if the driver returns search domains of its own.
+/// Appends the host's DNS search domains to `search` if the container is directly on the host's LAN. podman adds the
+/// host's domains itself only if the driver returns no search domains.
 fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
     if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
         return;
@@ -74,21 +74,21 @@ fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
     }
 }
 
-/// Returns the error for an interface name that the container already uses. `holder` is the attachment to another
-/// network that owns the interface.
+/// Returns the error for an interface name that the container already uses. If the existing interface belongs to
+/// another network, `holder` is the container's attachment to that network.
 fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
     let advice = match holder {
-        // The advice starts with a disconnect, because podman still lists the network after a failed
-        // `podman network connect`.
+        // The advice starts with `podman network disconnect`, because podman lists the container as connected even
+        // after a failed `podman network connect`.
         Some(Attachment { network, .. }) => format!(
             "`cnm connect` has created it, so podman does not know that the name is taken; free the name with these \
              commands, then try again: podman network disconnect {} {container} && \
              cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
             request.network.name
         ),
-        None => "rename or delete it, or restart the container".to_owned(),
+        None => "rename or delete that interface, or restart the container".to_owned(),
     };
     Error::new(Code::InvalidEnvironment, format!("the container {container} already has an interface {ifname}"))
         .with_details(advice)
@@ -137,12 +137,14 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     delete_unused_links(runtime, &requested)
 }
 
-/// Deletes a network's bridge and other host links after its last container has left, because netavark does not notify
-/// drivers when a network is removed.
+/// Deletes a network's bridge and other host links if no container uses the network. This cannot wait for
+/// `podman network rm`, which netavark does not report to drivers.
 ///
-/// An ingress network keeps its links, so that this host still publishes other hosts' ports. It does so only if cnm has
-/// saved a copy of podman's network file. `cnm repair` needs that copy to notice when podman has removed the network,
-/// and then deletes the links.
+/// The links stay if both of these conditions hold:
+///
+/// - The network has the option `ingress`, so this host needs the links to publish other hosts' ports.
+/// - cnm has saved a copy of podman's network file. With that copy, `cnm repair` notices when podman has removed the
+///   network, and deletes the links then.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {
@@ -153,7 +155,8 @@ fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &A
     lifecycle::delete_unused_links(&mut Linux::open(None)?, network).map(drop)
 }
 
-/// Converts a request to an attachment with the CNI configuration of its network.
+/// Converts netavark's `setup` or `teardown` request to an `Attachment`: the arguments and the network configuration
+/// for the CNI plugins.
 fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni::validate_container_id(container_id)?;
@@ -164,7 +167,7 @@ fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachme
         ifname: options.interface_name.clone(),
         netns: netns.to_owned(),
         config: configuration(driver, network)?.to_bytes(),
-        // podman 4 passes the container's name in the same way.
+        // Pass the container's name in `CNI_ARGS` as `K8S_POD_NAME`, as podman 4 does when it calls CNI plugins.
         args: vec![("IgnoreUnknown".into(), "1".into()), (POD_NAME.into(), container_name.clone())],
         capabilities: capabilities(request),
         result: None,

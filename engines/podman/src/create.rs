@@ -31,10 +31,12 @@ const OPTION: &str = "cnm.";
 /// If the network is not valid, its subnet is used, or a plugin is missing.
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
     check_driver(driver)?;
-    let mut network: PodmanNetwork = serde_json::from_value(request.clone())
-        .map_err(|error| Error::config(format!("cannot parse podman's description of the network: {error}")))?;
-    // `network` is the parsed request. `document` is its raw JSON, which becomes the response. New options go into
-    // both.
+    let mut network: PodmanNetwork = serde_json::from_value(request.clone()).map_err(|error| {
+        Error::config(format!("cannot parse podman's description of the network: {error}"))
+            .with_details("please report this as a bug in cnm, with the output of `podman version`")
+    })?;
+    // `document` is podman's raw JSON, which becomes the response. `network` is the same JSON in parsed form, which is
+    // validated below. So each added option must go into both.
     let mut document = NetworkDocument::new(request);
     for (label, value) in network.labels.iter().flatten() {
         if let Some(option) = label.strip_prefix(OPTION) {
@@ -63,7 +65,8 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
 }
 
-/// Validates a network whose default options are set, and adds its subnets, flags and MTU to `document`.
+/// Validates a new network, and returns `document` with the subnets, the MTU, `internal` and `dns_enabled` filled in.
+/// The caller must have added the default options from `cnm.toml`.
 fn complete(
     runtime: &Runtime,
     driver: Driver,
@@ -75,7 +78,7 @@ fn complete(
     let mut new = network.to_new_network(driver);
     let chosen = new.options.clone();
     // An overlay inherits omitted settings from an overlay with the same name, on this host or in the cluster.
-    // `existing` is that overlay if cnm or Docker already has it on this host.
+    // `existing` is that overlay if `cnm` or Docker has created it on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
     for (name, value) in new.options.iter().filter(|(name, _)| !chosen.contains_key(*name)) {
         document.set_option(name, value);

@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 /// The version of netavark's plugin interface.
 const API_VERSION: &str = "1.0.0";
 
-/// Executes a call of netavark or podman, and prints the answer.
+/// Runs the subcommand that netavark or podman has passed on the command line, and prints the JSON response.
 #[must_use]
 pub fn run(driver: Driver) -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
@@ -40,14 +40,15 @@ pub fn run(driver: Driver) -> ExitCode {
     status
 }
 
-/// Executes a call. Returns what is printed on stdout.
+/// Runs the subcommand in `arguments`. Returns the JSON response, or `None` if the caller has nothing to print.
 fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
     let runtime = Runtime::from_environment().with_warning_handler(|warning| eprintln!("{warning}"));
     match arguments {
         ["info"] => Ok(Some(json!({"version": env!("CARGO_PKG_VERSION"), "api_version": API_VERSION}))),
         ["create"] => create::create(&runtime, driver, parse(&read_input()?)?).map(Some),
-        // `setup` runs in a child process, which takes the next match arm. If one of the two processes is killed, the
-        // other disconnects the container. Both print their response themselves.
+        // `setup` starts this binary again as a child process, with the subcommand `second_process::SETUP`. If one of
+        // the two processes is killed, the other disconnects the container. Both subcommands print their response
+        // themselves, so they return `None`.
         ["setup", netns] => {
             block_signals()?;
             second_process::start(&runtime, driver, netns, &read_input()?).map(|()| None)
@@ -75,8 +76,9 @@ fn read_input() -> Result<Vec<u8>, Error> {
     Ok(input)
 }
 
-/// Blocks termination signals in this process. Ctrl-C then ends only the running plugin, and the driver survives to
-/// roll back the unfinished change.
+/// Blocks termination signals in this process. Ctrl-C then kills only the CNI plugin that runs as a child process, and
+/// the driver survives to roll back the unfinished change.
 fn block_signals() -> Result<(), Error> {
-    system::process::block_termination_signals().map_err(|error| Error::internal(error.to_string()))
+    system::process::block_termination_signals()
+        .map_err(|error| Error::internal(format!("cannot block termination signals: {error}")))
 }

@@ -9,10 +9,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Parses a document of netavark.
+/// Parses a JSON message of netavark's plugin API.
 pub(crate) fn parse<T: DeserializeOwned>(input: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(input).map_err(|error| {
         Error::new(Code::Decoding, format!("the request on stdin does not follow netavark's plugin API 1: {error}"))
+            .with_details(
+                "if podman has sent it, please report this as a bug in cnm, with the output of `podman version`",
+            )
     })
 }
 
@@ -26,7 +29,7 @@ pub(crate) struct Request {
     pub(crate) network_options: NetworkOptions,
 }
 
-/// A block of `range` consecutive published ports.
+/// Consecutive published ports, as in `-p 8080-8082:80-82`. The field `range` is the number of ports.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub(crate) struct PortMapping {
     #[serde(default)]
@@ -46,7 +49,7 @@ pub(crate) struct NetworkOptions {
     pub(crate) aliases: Option<Vec<String>>,
     pub(crate) static_ips: Option<Vec<IpAddr>>,
     pub(crate) static_mac: Option<String>,
-    /// Options of podman's own drivers, such as `host_interface_name`.
+    /// Further options from `--network NAME:KEY=VALUE`, such as `host_interface_name`.
     pub(crate) options: Option<BTreeMap<String, String>>,
 }
 
@@ -69,15 +72,18 @@ impl PortMapping {
     }
 }
 
-/// Creates the answer to `setup`, netavark's status block: the interface for `podman inspect`, and the name servers for
-/// resolv.conf.
+/// Converts a CNI result to the response to `setup` (netavark's `StatusBlock`). The response has the interface for
+/// `podman inspect`, and the name servers for resolv.conf.
 ///
 /// # Errors
-/// If the result does not have the interface.
+/// If the CNI result does not list the container's interface `ifname`.
 pub(crate) fn status(result: &AddResult, ifname: &str) -> Result<Value, Error> {
     let has_name = |interface: &&cni::Interface| interface.name == ifname && !interface.sandbox.is_empty();
     let interface = result.interfaces.iter().find(has_name);
-    let interface = interface.ok_or_else(|| Error::internal(format!("the plugins' result does not have {ifname}")))?;
+    let interface = interface.ok_or_else(|| {
+        Error::internal(format!("the CNI plugins' result does not list the interface {ifname}"))
+            .with_details("this is a bug in cnm, please report it")
+    })?;
     let addresses = result.ips.iter().filter(|ip| result.interface_of(ip).is_none_or(|other| other == interface));
     let subnets: Vec<Value> =
         addresses.map(|ip| json!({"ipnet": ip.address.to_string(), "gateway": ip.gateway})).collect();

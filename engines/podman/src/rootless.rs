@@ -1,10 +1,11 @@
-//! Refuses overlays for rootless podman, which runs drivers in its own network, mount and user namespaces.
+//! Refuses overlays for rootless podman. It runs drivers in a private network namespace, which other hosts cannot
+//! reach.
 
 use cni::{Code, Error};
 use libcni::runtime::is_rootless_podman;
 use networks::new_network::Driver;
 
-/// Checks that a driver works with this podman: overlays need root privileges.
+/// Fails if rootless podman uses the driver `overlay`, which needs root privileges.
 pub(crate) fn check_driver(driver: Driver) -> Result<(), Error> {
     if driver != Driver::Overlay || !is_rootless_podman() {
         return Ok(());

@@ -22,7 +22,9 @@ pub(crate) const SETUP: &str = "setup-in-second-process";
 /// # Errors
 /// If the child fails or is killed.
 pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]) -> Result<(), Error> {
-    let program = own_path().ok_or_else(|| Error::internal("cannot find the driver's own binary"))?;
+    let program = own_path().ok_or_else(|| {
+        Error::internal("cannot find the driver's own binary").with_details("this is a bug in cnm, please report it")
+    })?;
     let call = Call { arguments: &[SETUP, netns], stdin: input, outlives_parent: true, ..Call::new(program) };
     let output = run(&call).map_err(|error| Error::io("start", program, error))?;
     // Pass the child's warnings on to podman, which shows them. A write error cannot be reported anywhere.
@@ -31,7 +33,10 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
     // A child without an exit code was killed by a signal.
     if output.status.code().is_none() {
         let undone = container::teardown(runtime, driver, netns, &request);
-        let details = undone.err().map_or_else(|| "everything was undone".to_owned(), |error| error.to_string());
+        let details = undone.err().map_or_else(
+            || "its changes were undone; start or connect the container again".to_owned(),
+            |error| format!("undoing its changes has failed: {error}"),
+        );
         return Err(Error::internal(format!("the driver was killed ({})", output.ending())).with_details(details));
     }
     let answer: Value = parse(&output.stdout)?;
