@@ -3,10 +3,10 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The numeric value of 0.0.0.0, the first IPv4-mapped address.
+/// The numeric value of `::ffff:0.0.0.0`, the first IPv4-mapped address.
 const MAPPED: u128 = 0xffff << 32;
 
-/// The numeric value of 255.255.255.255, the last IPv4-mapped address.
+/// The numeric value of `::ffff:255.255.255.255`, the last IPv4-mapped address.
 const LAST_MAPPED: u128 = MAPPED | u32::MAX as u128;
 
 /// An IP address as a number. An IPv4 address is stored in its IPv4-mapped form (`::ffff:10.1.2.3`), as in Go's

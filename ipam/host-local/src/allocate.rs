@@ -1,8 +1,11 @@
-//! ADD: chooses an address from each range set, and reserves it. Without [`Preferences`], the order is the reference
-//! plugin's.
+//! ADD: chooses an address from each range set, and reserves it.
+//!
+//! Addresses are assigned round-robin, as in the reference plugin. [`Preferences`] can override that order, so that a
+//! restarted container gets its earlier address back.
 //!
 //! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
-//! container interface that gets the addresses. The *index* is a cache of the reservation files.
+//! container interface that gets the addresses. `store.index` is a cache of the reservation files, whereas a variable
+//! `index` is the position of a range set.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,11 +22,12 @@ use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
 use crate::store::FindHolder;
 
-/// The maximum number of searches for a free address. The index is rebuilt from the files between two searches.
+/// How often ADD searches a range set for a free address before it gives up. Before each retry, it reads all
+/// reservation files again.
 const ATTEMPTS: usize = 4;
 
-/// A search gives up after skipping this many addresses that belong to the host. With a route like `local 10.0.0.0/8
-/// dev lo`, the host has millions.
+/// The search for a free address gives up after skipping this many of the host's own addresses. With a route like
+/// `local 10.0.0.0/8 dev lo`, the host has millions of addresses.
 const MAX_SKIPPED: usize = 1000;
 
 /// Where the next search for a free address begins after ADD has reserved a requested (static) address.
@@ -31,11 +35,12 @@ const MAX_SKIPPED: usize = 1000;
 pub(crate) enum NextSearch {
     /// After the requested address, as in the reference plugin.
     AfterRequested,
-    /// Where the search would have begun without the request.
+    /// The static address has no effect on where the next search begins.
     Unchanged,
 }
 
-/// The released addresses that a container should get, or should leave to other containers.
+/// Which free addresses ADD tries first (the container's own earlier addresses) and last (other containers' earlier
+/// addresses).
 #[derive(Debug, Default)]
 pub(crate) struct Preferences {
     /// The container's earlier addresses, in the order in which they are tried.
@@ -45,8 +50,10 @@ pub(crate) struct Preferences {
 }
 
 impl Preferences {
-    /// Returns a container's preferences. An address that the same id had is tried before an address that only the same
-    /// name had, and a later release before an earlier release.
+    /// Splits the released addresses into the earlier addresses of the container `identity`, and all others.
+    ///
+    /// The container's addresses are ordered: matches by container id come before matches by name only. Within each
+    /// group, the most recently released address comes first.
     pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
         let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
             holders.released.iter().partition(|holder| holder.identity.matches(identity));
@@ -67,8 +74,8 @@ struct Allocation {
     requested: Option<(Range, Address)>,
 }
 
-/// Reserves the requested addresses, and a free address from each remaining range set. If any reservation fails,
-/// releases the addresses that this call has reserved.
+/// Reserves the `requested` static addresses, and a free address from each range set that contains none of them. If any
+/// reservation fails, releases the addresses that this call has reserved.
 pub(crate) fn allocate<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     sets: &[RangeSet],
@@ -105,8 +112,8 @@ pub(crate) fn allocate<F: FileSystem>(
     Ok(reserved)
 }
 
-/// Plans one allocation for each requested address, and one for each range set without a request, in the order of the
-/// sets. Fails if a requested address is in no set.
+/// Lists what ADD must reserve, ordered by range set: each `requested` static address, and any free address from each
+/// set that contains none of them. Fails if a static address is in no set.
 fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {
@@ -173,8 +180,11 @@ fn reserve_requested<F: FileSystem>(
     Ok((range, address))
 }
 
-/// Reserves a free address of a range set: the container's earlier address, or else an address that no other container
-/// has released, or else the address that has been free for the longest time.
+/// Reserves a free address of a range set. Tries, in this order:
+///
+/// 1. An address that this container had before.
+/// 2. The next address that is not remembered as another container's earlier address.
+/// 3. Another container's earlier address, beginning with the address that has been free the longest.
 fn reserve_free<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
     index: usize,
@@ -234,8 +244,8 @@ fn reserve_next<F: FileSystem>(
                 store.set_last_reserved(&last, address);
                 return Ok((range, address));
             }
-            // The index listed the address as free, but it is reserved: another program has changed the directory
-            // without the lock. Rebuild the index from the files.
+            // The cache of reserved addresses (`store.index`) listed the address as free, but it has a reservation
+            // file. Another program has written the file without taking the lock. Rebuild the cache.
             Some(_) => store.reread()?,
             // The range set is full. Release the reservations that predate the boot, and search again.
             None if store.release_old_reservations()? => {}

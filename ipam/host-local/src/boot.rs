@@ -1,4 +1,5 @@
-//! Determines when this host was booted. Older reservations cannot belong to a running container.
+//! Determines when this host was booted. An address reservation from before the boot can be released, because its
+//! container cannot be running.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -9,8 +10,10 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::time::TimeValLike;
 use nix::time::{ClockId, clock_gettime};
 
-/// The tolerated error of file timestamps, in nanoseconds: some file systems round to two seconds, and NTP adjusts the
-/// clock. A reboot takes longer than this tolerance.
+/// How much older than the boot a file must be to count as written before the boot, in nanoseconds.
+///
+/// The margin is needed because some file systems round timestamps to two seconds, and NTP adjusts the clock. The
+/// previous boot's files are still recognized, because a reboot takes longer than the margin.
 const TIMESTAMP_TOLERANCE: i64 = 10_000_000_000;
 
 /// How many nanoseconds two calculations of the same boot time may differ, because NTP adjusts the clock.
@@ -23,8 +26,10 @@ pub(crate) struct Boot {
     pub(crate) time: i64,
     /// The kernel's random id of this boot. 0 if it is unknown.
     pub(crate) id: u128,
-    /// Directories that may be a tmpfs mounted at boot, whose oldest file then bounds the boot time.
-    /// [`Self::oldest_file_time`] uses the first that is a tmpfs.
+    /// Directories that are usually a tmpfs, such as /run.
+    ///
+    /// A tmpfs starts empty, so the host booted before its oldest file was created. [`Self::oldest_file_time`] uses the
+    /// first of these directories that is a tmpfs.
     directories: &'static [&'static str],
 }
 
@@ -36,7 +41,8 @@ impl Boot {
         // a late result could release a running container's address.
         let now = wall_clock();
         let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
-        // In a container, /run may be on a disk, but /dev is still a tmpfs.
+        // The oldest file in a tmpfs gives a second estimate of the boot time. /dev is the fallback for running inside
+        // a container, where /run may not be a tmpfs.
         Self { time, id: read_id().unwrap_or_default(), directories: &["/run", "/dev"] }
     }
 
@@ -46,16 +52,16 @@ impl Boot {
         Self { time, id: 1, directories: &[] }
     }
 
-    /// Whether a saved boot time matches this boot, within the tolerance.
+    /// Whether `time`, a boot time that an earlier process has saved, is within one second of this boot's time.
     pub(crate) fn is_at(&self, time: i64) -> bool {
         self.time.abs_diff(time) <= BOOT_TIME_TOLERANCE
     }
 
-    /// Whether the host has rebooted since a process saved the boot id `id` and the boot time `time`, at the wall-clock
-    /// time `seen`.
+    /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`). `seen`
+    /// is the wall-clock time at which that process saved them.
     ///
-    /// A different boot id is no proof: LXC fakes the id for its own processes, but not for nested containers. So the
-    /// boot time must differ, too, or the clock must have gone back.
+    /// A different boot id alone is no proof: an LXC container sees a fake id, while containers nested in it see the
+    /// real id. So the boot time must differ, too, or the wall clock must be earlier than `seen`.
     pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
         has_other_id && (!self.is_at(time) || wall_clock() < seen)

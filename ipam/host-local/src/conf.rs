@@ -25,16 +25,18 @@ pub(crate) struct Conf {
     pub(crate) resolv_conf: Option<PathBuf>,
     /// The static addresses that the runtime or the user requests, without duplicates.
     pub(crate) requested: Vec<Address>,
-    /// Whether the next search for a free address begins after a requested address. cnm's drivers for podman and Docker
-    /// disable this with the key `KEEP_NEXT_ADDRESS`.
+    /// Where the search for a free address continues after ADD has reserved a static address.
+    ///
+    /// By default, it continues after the static address. With the configuration key `KEEP_NEXT_ADDRESS`, which cnm's
+    /// podman and Docker drivers set, the position does not change.
     pub(crate) next_search: NextSearch,
     /// Detects addresses that are in use without a reservation, for example by the host or its router.
     pub(crate) find_holder: FindHolder,
 }
 
 impl Conf {
-    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`. Checks them in the reference plugin's order, so that
-    /// both report the same error first.
+    /// Reads `ipam`, `runtimeConfig`, `args.cni` and `CNI_ARGS`. Validates them in the reference plugin's order, so
+    /// that a configuration with several mistakes gets the same error from both plugins.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let ipam = ipam_of(request)?;
         let runtime = request.runtime_config()?;
@@ -53,7 +55,8 @@ impl Conf {
             sets.push((ipam.path().to_owned(), vec![read_range(&ipam, subnet)?]));
         }
         read_sets(&ipam.list("ranges")?, &mut sets)?;
-        // STATUS gets no `runtimeConfig`. So missing ranges are fine if the runtime passes `ipRanges` to ADD.
+        // With the capability `ipRanges`, the runtime passes the ranges in `runtimeConfig`, which STATUS does not get.
+        // So STATUS accepts such a configuration without ranges.
         let has_ranges_later = request.command == Command::Status
             && request.conf().object("capabilities")?.map_or(Ok(false), |declared| declared.flag("ipRanges"))?;
         let mut sets =
@@ -74,8 +77,8 @@ impl Conf {
     }
 }
 
-/// Removes the addresses of other machines (`auxiliaryAddresses`) from the sets. It is an error if one of them is
-/// `requested`.
+/// Removes `ipam.auxiliaryAddresses`, the addresses that other machines use, from the range sets. Fails if the
+/// container has `requested` one of these addresses.
 fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested: &[Address]) -> Result<(), Error> {
     let Some(addresses) = ipam.object("auxiliaryAddresses")? else { return Ok(()) };
     for (name, entry) in addresses.entries()? {
@@ -102,8 +105,8 @@ fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
     })
 }
 
-/// Returns the paths of the network's files. DEL and GC read nothing else from the configuration, so they work even
-/// with invalid ranges, unlike the reference plugin.
+/// Returns the paths of the network's files. Does not parse the address ranges, so that DEL and GC work even with
+/// invalid ranges, unlike in the reference plugin.
 pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
     let data_dir = ipam_of(request)?.text("dataDir")?.unwrap_or(DATA_DIR);
     // The crate `cni` validates the network's name, too, but a direct call of `HostLocal` bypasses that check.
@@ -111,8 +114,8 @@ pub(crate) fn paths(request: &Request) -> Result<Paths, Error> {
         .ok_or_else(|| Error::config("invalid characters found in network name").with_details(&request.network))
 }
 
-/// Whether the network has the key `ipam.args.stableAddresses`, with which a container gets its earlier address back.
-/// Invalid values count as false, because other programs may use `args`, too.
+/// Whether `ipam.args.stableAddresses` is true, which gives a restarted container its earlier address back. A malformed
+/// `ipam.args` is no error, because other programs may put their own data there.
 pub(crate) fn has_stable_addresses(request: &Request) -> bool {
     let Ok(ipam) = ipam_of(request) else { return false };
     let Ok(Some(args)) = ipam.object("args") else { return false };

@@ -1,6 +1,6 @@
 //! host-local's errors, and their CNI error codes.
 //!
-//! The messages match the reference plugin's messages, because runtimes search for them.
+//! Errors that the reference plugin also reports keep its wording, because container runtimes match on these strings.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -61,7 +61,7 @@ impl Error {
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Duplicate { .. } => DUPLICATE,
-            // Addresses become free when other containers are deleted.
+            // A retry can succeed, because addresses become free when other containers are deleted.
             Self::Exhausted { .. } => Code::TryAgain,
             Self::Special { .. } | Self::Refused { .. } => OUT_OF_RANGE,
             Self::Taken { .. } => OCCUPIED,

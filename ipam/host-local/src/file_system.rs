@@ -11,8 +11,8 @@ use nix::sys::time::{TimeSpec, TimeValLike};
 
 use crate::boot::nanoseconds;
 
-/// The maximum number of bytes that are read from a reservation's file. Any container id fits, because the kernel
-/// limits the size of environment variables.
+/// The read limit for a reservation's file, in bytes. Any container id fits, because it comes from the environment
+/// variable `CNI_CONTAINERID`, whose size the kernel limits.
 const MAX_CONTENT: u64 = 256 * 1024;
 
 /// The result of stat(2) for a file or directory.

@@ -1,7 +1,7 @@
 //! Remembers which container had each address last, so that a restarted or replaced container gets its address back.
 //!
-//! The file with these *holders* only decides which free address ADD prefers. It reserves nothing, so a missing or
-//! damaged file never makes a call fail.
+//! That container is the address's *holder*. The file `<dataDir>/.<network>.ips` lists the holders, and only decides
+//! which free address ADD prefers. It reserves nothing, so a missing or damaged file never makes a CNI call fail.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,14 +13,15 @@ use crate::address::Address;
 use crate::file_system::FileSystem;
 use crate::locked_store::LockedStore;
 
-/// The maximum number of released addresses whose holders a network remembers.
+/// For how many released addresses a network remembers the last container.
 pub(crate) const MAX_RELEASED: usize = 1000;
-/// The number of characters after which a container's id or name is cut off in the holders' file.
+/// The maximum length of a saved container id or name, in characters. Longer values are truncated.
 const MAX_WORD: usize = 255;
 /// The keys of `CNI_ARGS` that distinguish containers with the same name in Kubernetes and Nomad.
 const SCOPE_KEYS: [&str; 3] = ["K8S_POD_NAMESPACE", "NOMAD_NAMESPACE", "NOMAD_JOB_ID"];
 
-/// What identifies a container that returns: a restart keeps the id, and a replacement keeps the name.
+/// A container's id and name, by which ADD recognizes the container later. A restarted container has the same id, and a
+/// recreated container has the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The container's id, or an empty string if it is unknown.
@@ -30,17 +31,20 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Creates an identity. Omits the characters that the holders' file cannot store, such as spaces.
+    /// Creates an identity from a container's id and name. Removes whitespace and truncates long values, because both
+    /// are saved as fields of a space-separated line.
     #[must_use]
     pub fn new(id: &str, name: &str) -> Self {
         let to_word = |text: &str| text.chars().filter(|character| !character.is_whitespace()).take(MAX_WORD).collect();
         Self { id: to_word(id), name: to_word(name) }
     }
 
-    /// Returns the identity of a request's container. Ignores invalid `CNI_ARGS`, because DEL must work with them.
+    /// Returns the container's id and name from a CNI request. Ignores invalid `CNI_ARGS`, which must not make DEL
+    /// fail.
     pub(crate) fn of_request(request: &Request) -> Self {
         let arguments = request.cni_args(&NAME_KEYS).unwrap_or_default();
-        // With Docker, `CNI_CONTAINERID` is the endpoint's id, and this argument has the container's id.
+        // cnm's Docker driver passes the endpoint's id as `CNI_CONTAINERID`, and the container's id as
+        // `K8S_POD_INFRA_CONTAINER_ID`.
         let id = arguments.get("K8S_POD_INFRA_CONTAINER_ID").unwrap_or(&request.container_id);
         let name = NAME_KEYS.iter().find_map(|key| arguments.get(key)).filter(|name| !name.is_empty());
         let Some(name) = name else { return Self::new(id, "") };
@@ -61,16 +65,17 @@ impl Identity {
     }
 }
 
-/// What a runtime has said when it asked for an address.
+/// Whether a runtime's request for an address was anonymous. When cnm's Docker driver must guess which container is
+/// starting, it gives back only addresses from anonymous requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// The runtime has named the container, or a static address.
+    /// The runtime has identified the container, or has requested a static address.
     Named,
     /// The runtime has asked for any address without naming the container, as Docker does before version 29.
     Anonymous,
 }
 
-/// An address, and the container that has it or had it last. In the holders' file, this is a line like
+/// An address, and the container that has it or had it last. It is saved as a line like
 /// `10.1.2.3 released named ID NAME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
@@ -78,7 +83,7 @@ pub struct Holder {
     pub address: IpAddr,
     /// The container's id and name.
     pub identity: Identity,
-    /// The kind of the request that has reserved the address.
+    /// Whether the runtime requested this address anonymously, that is, without specifying a container or an address.
     pub request_kind: RequestKind,
     is_released: bool,
 }
@@ -105,17 +110,17 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The holders of a network's addresses. Each address has at most one holder.
+/// The current or last container of each address in a network. Each address has at most one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
-    /// The holders of released addresses, with the latest release last.
+    /// The released addresses with their last containers, ordered from the oldest release to the newest.
     pub(crate) released: Vec<Holder>,
     reserved: Vec<Holder>,
 }
 
 impl Holders {
-    /// Reads a network's holders. An address that has become free without DEL, by a reboot or by GC, counts as just
-    /// released.
+    /// Reads which container has or last had each address. Addresses that a reboot or GC has freed are still listed as
+    /// reserved in the file. They are treated as the most recently released addresses.
     pub(crate) fn read<F: FileSystem>(store: &mut LockedStore<'_, F>) -> Self {
         let content = store.read_holders().unwrap_or_default();
         let (released, reserved) = content.lines().filter_map(Holder::parse).partition(|holder| holder.is_released);
@@ -132,14 +137,15 @@ impl Holders {
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Corrects which container has a reserved address.
+    /// Records that a reserved address belongs to the container `identity`. This replaces the container that was
+    /// recorded at ADD, which may have been a guess.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);
     }
 
-    /// Records that DEL releases an address. `identity` is used only if ADD has recorded no holder, for example because
-    /// the container was started before an upgrade.
+    /// Records that DEL releases an address. Keeps the container that ADD has recorded for the address. If there is
+    /// none, for example because an older cnm version ran the ADD, records `identity`.
     pub(crate) fn release(&mut self, address: Address, identity: &Identity) {
         let address = IpAddr::from(address);
         let holder = match self.remove(address) {
@@ -156,11 +162,11 @@ impl Holders {
         })
     }
 
-    /// Writes the holders of all reserved addresses, and of the last [`MAX_RELEASED`] released addresses.
+    /// Saves the container of each reserved address, and of the [`MAX_RELEASED`] most recently released addresses.
     pub(crate) fn write<F: FileSystem>(&self, store: &mut LockedStore<'_, F>) {
         let released = &self.released[self.released.len().saturating_sub(MAX_RELEASED)..];
         let content: String = released.iter().chain(&self.reserved).map(Holder::to_string).collect();
-        // Ignore errors: without the file, a container that returns only gets another address.
+        // Ignore a write error: at worst, a restarted container gets a different address.
         let _unwritten = store.write_holders(&content);
     }
 }

@@ -12,8 +12,9 @@
 //! reservation's file is always read before its address is reserved or released.
 //!
 //! The index is a hash table with two kinds of entries: an address of a container, and a bitmap of 128 consecutive
-//! addresses. Only the needed pages are read, because a new process pays for all memory that it touches: with 65,000
-//! reservations, reading a table of 280 KB took 0.3 ms.
+//! addresses. Each bucket is one 4 KiB *page* of the file. Only the needed pages are read, because each CNI call is a
+//! new process, in which all touched memory causes page faults: with 65,000 reservations, reading a whole table of
+//! 280 KB took 0.3 ms.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,7 +38,8 @@ const PAGE_SIZE: usize = 4096;
 /// second number is 0 is unused.
 type Entry = [u128; 2];
 
-/// The state of the directory, and the host's boot, at the time when an index was written.
+/// The first page of the index file. It records the reservation directory's stat(2) data and the host's boot time and
+/// id, so that a later process can tell whether the index is outdated.
 struct Header {
     directory: Stat,
     boot_time: i64,
@@ -55,14 +57,15 @@ impl Header {
 #[derive(Debug)]
 pub(crate) struct Index<'a, F> {
     files: &'a F,
-    /// The index file. `None` if this process has built the index, so that all pages are in memory.
+    /// The open index file. `None` if this process has rebuilt the index from the reservation files; all pages are then
+    /// in memory.
     file: Option<File>,
     /// The pages of the hash table that are in memory, by page number. The header (page 0) is not included.
     pages: BTreeMap<u64, Vec<Entry>>,
     page_count: u64,
     /// When the index was last rebuilt from the files, in nanoseconds since 1970.
     pub(crate) built: i64,
-    /// The modification time of the oldest container reservation when the index was rebuilt.
+    /// The oldest modification time among the containers' reservation files, as of the last rebuild of the index.
     pub(crate) oldest: i64,
     /// Whether the index has changes that are not in its file yet.
     pub(crate) is_changed: bool,
@@ -71,7 +74,8 @@ pub(crate) struct Index<'a, F> {
 }
 
 impl<'a, F: FileSystem> Index<'a, F> {
-    /// Makes the index of a directory from the contents of its files.
+    /// Builds an index from each reserved address and the content of its file. `oldest` is the oldest modification time
+    /// among the containers' reservation files.
     pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest: i64) -> Self {
         // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
@@ -91,8 +95,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         (header.directory == *directory && boot.is_at(header.boot_time) && !header.is_before(boot)).then_some(index)
     }
 
-    /// Opens the index if it was written before the last boot. The `bool` is whether `directory` is unchanged since
-    /// then.
+    /// Opens the index if it was written before the last boot. The `bool` is true if `directory` has not changed since
+    /// the index was written.
     pub(crate) fn open_earlier(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<(Self, bool)> {
         let (index, header) = Self::read(files, path, directory)?;
         header.is_before(boot).then_some((index, header.directory == *directory))
@@ -109,7 +113,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
         let header = Header {
             directory: Stat { device: device as u64, inode: inode as u64, modified: modified as i64, ..*directory },
             boot_time: booted as i64,
-            // COMPAT(0.2.0): that release's header has no boot id.
+            // COMPAT(0.2.0): cnm 0.2.0 wrote no boot id into the header. 0 means that the id is unknown.
             boot_id: rest.first().map_or(0, |[_, id]| *id),
         };
         let index = Self {
@@ -125,10 +129,10 @@ impl<'a, F: FileSystem> Index<'a, F> {
         Some((index, header))
     }
 
-    /// Writes the loaded pages, and then the header.
+    /// Writes the pages that are in memory to the index file, and then the header.
     ///
-    /// An index is used only if its header has the directory's current modification time. The caller must first set
-    /// that time to `directory.modified`. The old header then no longer matches, so a partly written index is ignored.
+    /// The caller must first set the reservation directory's modification time to `directory.modified`. Readers ignore
+    /// an index whose header has a different time. So they ignore this index until it is completely written.
     pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
@@ -147,12 +151,13 @@ impl<'a, F: FileSystem> Index<'a, F> {
         write_page(self.files, file, 0, &header)
     }
 
-    /// Whether this process has built the index from the files.
+    /// Whether this process has rebuilt the index from the reservation files, instead of opening the index file.
     pub(crate) fn is_new(&self) -> bool {
         self.file.is_none()
     }
 
-    /// Returns the addresses that are reserved for a container. Another program may have overwritten their files since.
+    /// Returns the addresses that the index lists for a container. The caller must verify them, because the index does
+    /// not notice when another program overwrites a reservation file.
     pub(crate) fn find(&mut self, container: &str) -> Vec<Address> {
         let key = container_key(container);
         self.page(key).iter().filter(|[entry_key, _]| *entry_key == key).map(|[_, address]| Address(*address)).collect()

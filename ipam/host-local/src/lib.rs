@@ -79,7 +79,8 @@ pub fn recent_containers(network: &str, time: Duration) -> Vec<String> {
     recent.filter_map(|entry| find_container(network, entry.file_name().to_str()?.parse().ok()?).ok()?).collect()
 }
 
-/// Returns a network's free addresses with the containers that had them last. The latest release comes first.
+/// Returns a network's released addresses that are still free, each with its last container. The most recently released
+/// address comes first.
 pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     let Some(store) = open_default(network) else { return Ok(Vec::new()) };
     let Some(mut store) = store.lock_existing()? else { return Ok(Vec::new()) };
@@ -87,7 +88,8 @@ pub fn earlier_holders(network: &str) -> Result<Vec<Holder>, Error> {
     Ok(released.into_iter().rev().filter(|holder| store.is_free(holder.address.into())).collect())
 }
 
-/// Records which container has these reserved addresses. Docker reports that only after the container has started.
+/// Records which container has these reserved addresses, so that it gets them back after a restart. cnm's Docker driver
+/// needs this, because it learns a container's id only after ADD.
 pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identity: &Identity) -> Result<(), Error> {
     let Some(store) = open_default(network) else { return Ok(()) };
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };
@@ -237,7 +239,9 @@ impl Plugin for HostLocal {
             let is_missing = range::find(&conf.sets, address).is_some() && !owned.contains(&address);
             if is_missing && !store.reserve(address, &owner)? {
                 let msg = format!("the address {address} cannot be reserved again: {} has it", store.holder(address));
-                return Err(Error::new(Code::TryAgain, msg));
+                return Err(Error::new(Code::TryAgain, msg).with_details(
+                    "restart or reconnect the container that is being repaired, to give it a new address",
+                ));
             }
         }
         Ok(())
@@ -263,8 +267,8 @@ impl Plugin for HostLocal {
     fn status(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
         let store = Store { find_holder: conf.find_holder, ..open(request)? };
-        // Report an exhausted range only if the caller asks for all problems, as `cnm status` does. After a failed
-        // STATUS, Nomad skips DEL, and containerd reports the node as not ready.
+        // Report an exhausted range only if the caller asks for all problems, as `cnm status` does. For runtimes, a
+        // failed STATUS would do harm: Nomad would skip DEL, and containerd would report the node as not ready.
         let sets = if request.asks_for_all_problems() { &conf.sets[..] } else { &[] };
         let ready = status::status(&store, sets)
             .and_then(|()| conf.resolv_conf.map_or(Ok(()), |path| resolv_conf::read(&path).map(drop)));
@@ -272,7 +276,7 @@ impl Plugin for HostLocal {
     }
 }
 
-/// Opens the store of the request's network.
+/// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
 }

@@ -15,20 +15,22 @@ use crate::index::Index;
 use crate::owner::{Owner, Reservation};
 use crate::store::{FindHolder, Store};
 
-/// The minimum time between two rebuilds of the index while no address is free, in nanoseconds.
+/// While a range is exhausted, ADD reads all reservation files again to look for a free address. This is the minimum
+/// time between two such scans, in nanoseconds.
 const REREAD_INTERVAL: u64 = 60_000_000_000;
 
 /// The addresses that are reserved for one container interface.
 #[derive(Debug, Default)]
 pub(crate) struct OwnedAddresses {
-    /// Reserved for the container id and the interface name.
+    /// The addresses whose reservation file has both the container id and the interface name.
     pub(crate) exact: Vec<Address>,
-    /// Reserved for the container id alone, as the reference plugin did before version 0.7.
+    /// The addresses whose reservation file has only the container id, as the reference plugin wrote it before version
+    /// 0.7.
     pub(crate) legacy: Vec<Address>,
 }
 
-/// A network's reservations, while this process holds the network's lock. Dropping the value writes the index, and
-/// releases the lock.
+/// A network's address reservations, while this process holds the network's lock. Dropping the value saves the index
+/// (the cache of the reservation files), and releases the lock.
 #[derive(Debug)]
 pub(crate) struct LockedStore<'a, F: FileSystem> {
     store: &'a Store<F>,
@@ -62,7 +64,8 @@ impl<F: FileSystem> Store<F> {
                 || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
                     *is_unchanged || (modified > now && !index.find(id).is_empty())
                 });
-            // Keep a file without an interface name: its single word may be an administrator's note.
+            // Keep a reservation file without an interface name, however old it is. What looks like a container id may
+            // be a word that an administrator wrote to block the address.
             !is_earlier || !reservation.has_interface()
         })
     }
@@ -74,7 +77,8 @@ impl<F: FileSystem> Store<F> {
         }
         let directory = &self.paths.directory;
         self.files.create_directory(directory).map_err(|source| Error::io("create", directory, source))?;
-        self.lock_existing()?.ok_or_else(|| Error::broken(directory, "another program has just deleted the directory"))
+        self.lock_existing()?
+            .ok_or_else(|| Error::broken(directory, "another program has just deleted the directory; try again"))
     }
 
     /// Locks the network's directory. Returns `None` if the directory is missing, which means that there are no
@@ -93,20 +97,21 @@ impl<F: FileSystem> Store<F> {
                 return LockedStore::new(self, lock).map(Some);
             }
         }
-        Err(Error::broken(path, "other programs delete the lock file again and again"))
+        Err(Error::broken(path, "another program keeps deleting this lock file; stop that program, and try again"))
     }
 }
 
 impl<'a, F: FileSystem> LockedStore<'a, F> {
-    /// Opens the index, or reads all files if it is missing or does not describe the directory.
+    /// Opens the index, the cache of the reservation files. If the index is missing or outdated, rebuilds it from these
+    /// files, and releases the reservations from before the last boot.
     fn new(store: &'a Store<F>, lock: File) -> Result<Self, Error> {
         let Store { files, paths, boot, .. } = store;
         let directory = files.stat(&paths.directory).map_err(|source| Error::io("stat", &paths.directory, source))?;
         let (index, errors) = match Index::open(files, &paths.index, &directory, boot) {
             Some(index) => (index, Vec::new()),
             None => {
-                // Delete the temporary file that a killed process may have left. Doing so in this branch is enough:
-                // creating the file changed the directory's modification time, which invalidated the index.
+                // Delete the temporary file that a killed process may have left. The file can exist only if the index
+                // is outdated, because creating a file in the directory invalidates the index.
                 let _missing = files.delete(&paths.unfinished);
                 store.release_earlier_boot(&directory)?
             }
@@ -136,8 +141,9 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Incomplete | Reservation::Other => is_wrong = true,
                 }
             }
-            // The index may be wrong if somebody has overwritten a reservation's file. An outdated index is detected by
-            // the directory's modification time, which overwriting a file does not change.
+            // If the index (the cache) contradicts a reservation file or is damaged, rebuild it once and retry. A
+            // contradiction arises when another program overwrites a file: that leaves the directory's modification
+            // time unchanged, so the index still looks valid.
             if self.index.is_new() || !(is_wrong || self.index.is_damaged) {
                 return Ok(owned);
             }
@@ -196,8 +202,11 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         Ok(())
     }
 
-    /// Tries to free addresses in an exhausted range: releases the reservations that predate the boot, and rebuilds the
-    /// index. Returns `false` without doing so if the index has no such reservation, and is less than a minute old.
+    /// Tries to free addresses in an exhausted range: reads all reservation files, and deletes the reservations from
+    /// before the last boot.
+    ///
+    /// Skips this scan and returns `false` if the previous scan was less than a minute ago and left no such
+    /// reservation.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
         let boot = self.store.boot.oldest_file_time();
         if self.index.oldest >= boot && wall_clock().abs_diff(self.index.built) < REREAD_INTERVAL {
@@ -220,8 +229,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     pub(crate) fn set_last_reserved(&self, last: &LastReserved, address: Address) {
         let text = address.to_string();
         let _ignored = match &last.file {
-            // Overwrite in place, because such a short write is atomic. Longer old content would leave trailing bytes,
-            // so that file is replaced.
+            // Overwrite the file in place if the new address covers all the old content; such a short write is atomic.
+            // Otherwise replace the file, so that no old bytes remain.
             Some(file) if last.content.len() <= text.len() => self.store.files.write_at(file, text.as_bytes(), 0),
             _ => self.replace(&self.store.paths.last_reserved(last.set), &text),
         };
@@ -239,7 +248,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
 
     /// Replaces the file that says which container had each address last.
     pub(crate) fn write_holders(&mut self, content: &str) -> io::Result<()> {
-        // The temporary file changes the directory's modification time, which the index must record.
+        // `replace` creates a temporary file in the network's directory, which changes the directory's modification
+        // time. Have the index (the cache of reservations) saved again, or it would look outdated.
         self.index.is_changed = true;
         self.replace(&self.store.paths.holders, content)
     }
@@ -260,9 +270,11 @@ impl<F: FileSystem> Drop for LockedStore<'_, F> {
         if !self.index.is_changed || self.index.is_damaged || !self.errors.is_empty() {
             return;
         }
-        // The index is valid only while the directory has exactly this modification time. Make the nanoseconds odd, so
-        // that a file system with coarse timestamps rounds the time and the index is never used there. On such a file
-        // system, two changes could get the same timestamp, and a stale index would look valid.
+        // Give the directory a new modification time, and save the same time in the index. The index is valid only
+        // while the two times are equal.
+        //
+        // That test is unsafe on a file system with coarse timestamps, where a later change could get the same time. So
+        // make the nanoseconds odd: such a file system rounds them, and the index is never valid there.
         let directory = Stat { modified: wall_clock() | 1, ..self.directory };
         // Ignore errors: the next process rebuilds the index.
         let _unwritten = files

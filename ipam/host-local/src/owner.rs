@@ -18,7 +18,7 @@ impl Owner {
         Self { container: container.trim().into(), ifname: ifname.into() }
     }
 
-    /// Returns the content of this owner's reservation files.
+    /// Returns the content of a reservation file: the container id and the interface name, on two lines.
     pub(crate) fn content(&self) -> String {
         format!("{}{SEPARATOR}{}", self.container, self.ifname)
     }

@@ -71,8 +71,8 @@ impl Range {
             return Err(format!("RangeStart {start} not in network {subnet}"));
         }
 
-        // Refuse IPv4-mapped addresses (RFC 4291, section 2.5.5.2). The reference plugin assigns them as IPv4
-        // addresses, with the prefix length of the IPv6 subnet.
+        // Refuse an IPv6 range that contains IPv4-mapped addresses (RFC 4291, section 2.5.5.2). The reference plugin
+        // accepts such a range, and wrongly returns IPv4 addresses with the IPv6 subnet's prefix length.
         if matches!(subnet, IpNet::V6(_)) && Address::any_v4(start, end) {
             return Err(format!(
                 "the addresses of {subnet} from {start} to {end} include IPv4-mapped ones (::ffff:0:0/96), which no \
@@ -156,7 +156,8 @@ impl RangeSet {
         subnets.join(", ")
     }
 
-    /// Returns the range from which a search may assign `address`, or `None` if no search may assign it.
+    /// Returns the range that contains `address`. Returns `None` if there is no such range, or if `address` is the
+    /// range's gateway.
     pub(crate) fn assignable_range(&self, address: Address) -> Option<Range> {
         self.0.iter().find(|range| range.contains(address) && range.gateway != address).copied()
     }
@@ -166,9 +167,11 @@ impl RangeSet {
         self.0.first().is_some_and(|range| range.start.is_v4())
     }
 
-    /// Returns the spans to search for a free address, in the reference plugin's round-robin order: from after `last`
-    /// to the end of its range, the other ranges, and the start of `last`'s range. If no range contains `last`, returns
-    /// all ranges in order.
+    /// Returns the spans to search for a free address, in the reference plugin's round-robin order. `last` is the most
+    /// recently reserved address.
+    ///
+    /// The search begins after `last`, continues through the other ranges, wraps around, and ends at `last`. If no
+    /// range contains `last`, the search begins with the first range.
     pub(crate) fn search_order(&self, last: Option<Address>) -> Vec<RangePart> {
         let place = last.and_then(|last| self.0.iter().position(|range| range.contains(last)).map(|at| (at, last)));
         let whole = |range: &Range| RangePart { range: *range, from: range.start, to: range.end };

@@ -20,7 +20,8 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
     }
 
     let Store { files, paths, boot, find_holder } = store;
-    // Use the index only if the lock is free: another process may be writing the index.
+    // Read the index (the cache of reserved addresses) only if the network's lock is free. A process that holds the
+    // lock may be writing the index.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
     let directory = if lock.is_some() { files.stat(&paths.directory).ok() } else { None };
     let mut index = match directory.and_then(|directory| Index::open(files, &paths.index, &directory, boot)) {
@@ -32,8 +33,8 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         || directory.is_some_and(|directory| Index::open_earlier(files, &paths.index, &directory, boot).is_some());
     for set in sets {
         let free = next_free(set, None, *find_holder, |from, to| index.next_free(from, to))?;
-        // A full range is fine if it has reservations from before the boot, because ADD releases them. It has such
-        // reservations if the index file or the oldest reservation predates the boot.
+        // Do not report a full range if there are reservations from before the last boot, because the next ADD releases
+        // them. They exist if the index file (`is_rebooted`) or the oldest reservation file predates the boot.
         if free.is_none() && !is_rebooted() && index.oldest >= boot.oldest_file_time() {
             return Err(Error::Exhausted { set: set.to_string() });
         }

@@ -18,8 +18,8 @@ use crate::owner::Reservation;
 /// The errno of open(2) on a Unix socket.
 const ENXIO: i32 = 6;
 
-/// The placeholder content for a reservation that is a directory, a socket or unreadable. Like an administrator's note,
-/// it keeps the address reserved.
+/// The text that stands in for the content of a reservation file that is unreadable, a directory or a socket. It parses
+/// as `Reservation::Other`, so the address stays reserved.
 const UNREADABLE: &str = "not a readable file";
 
 /// Where the files of a network are.
@@ -34,7 +34,7 @@ pub(crate) struct Paths {
     pub(crate) index: PathBuf,
     /// The file that says which container had each address last.
     pub(crate) holders: PathBuf,
-    /// The temporary file, which is renamed when it is complete.
+    /// The temporary file for atomic writes: new content is written here, and the file is then renamed to its target.
     pub(crate) unfinished: PathBuf,
 }
 
@@ -110,9 +110,10 @@ impl<F: FileSystem> Store<F> {
         }
     }
 
-    /// Reads all reservations, and deletes each for which `keep` returns false. `keep` also gets the file's
-    /// modification time, in nanoseconds since 1970. Returns the index of the remaining reservations, and the errors of
-    /// single files.
+    /// Reads all reservation files, and deletes each file for which `keep` returns false. `keep` also gets the file's
+    /// modification time, in nanoseconds since 1970.
+    ///
+    /// Returns an `Index` of the remaining reservations, and an error for each file that could not be read or deleted.
     pub(crate) fn retain(
         &self,
         keep: &mut dyn FnMut(Reservation<'_>, i64) -> bool,

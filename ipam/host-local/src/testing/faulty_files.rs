@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::file_system::{FileSystem, HostFiles, Stat};
 
-/// What happens at the selected call.
+/// The fault that a test injects into one system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The system call fails with this errno. Later calls work.
@@ -30,7 +30,7 @@ impl FaultyFiles {
         Self { at, fault, calls: Cell::new(0) }
     }
 
-    /// Whether the selected call was made.
+    /// Whether the system call with the injected fault has been reached.
     pub(crate) fn has_failed(&self) -> bool {
         self.calls.get() > self.at
     }

@@ -42,7 +42,7 @@ pub(crate) fn request(command: Command, container: &str, conf: &str) -> Request 
     }
 }
 
-/// The request of `cnm status`.
+/// Returns a STATUS request that asks for all problems, as `cnm status` sends it.
 pub(crate) fn status_request(conf: &str) -> Request {
     let mut request = request(Command::Status, "", conf);
     request.conf.set(cni::ALL_PROBLEMS, true.into());
@@ -78,7 +78,7 @@ pub(crate) fn is_index_used(data_dir: &Path) -> bool {
     let (mut new, errors) = store.retain(&mut |_, _| true).expect("readable");
     assert!(errors.is_empty(), "{errors:?}");
     let is_same = index.entries() == new.entries();
-    // A damaged page is noticed when it is needed.
+    // A damaged index may differ from the files. `Index::open` does not detect a damaged page; reading the page does.
     assert!(is_same || index.is_damaged, "the index differs from the files");
     !index.is_damaged
 }
