@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Check, Difference, LinkSettings, Vni};
 
-/// The entries of `options` that restrict who can reach an overlay's containers.
+/// The driver options that restrict who can reach an overlay's containers.
 const SAFETY_OPTIONS: [&str; 4] = ["icc", "isolate", "gatewayModeIPv4", "gatewayModeIPv6"];
 
 /// The definition of an overlay: everything that `cnm network create` needs to create the same network on another host.
@@ -25,7 +25,7 @@ pub struct OverlayDefinition {
     /// MTU of the containers' interfaces, if the user has chosen one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u32>,
-    /// The subnets.
+    /// The overlay's IPv4 and IPv6 subnets.
     pub subnets: BTreeSet<IpNet>,
     /// For each subnet that is divided between the hosts, the prefix length of the range that one host gets (its host
     /// subnet). For example, 10.94.0.0/16 with the value 24 gives each host a /24.
@@ -40,19 +40,25 @@ pub struct OverlayDefinition {
     // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal: Option<bool>,
-    /// The remaining options that must be the same on all hosts, without options that have their default value. `None`
-    /// if the network comes from a configuration file, or from a version before 0.3.0.
+    /// The driver options that must be the same on all hosts and have no field of their own, such as `icc`. Options
+    /// with their default value are omitted.
+    ///
+    /// `None` for a network from a hand-written configuration file, or from a cnm version before 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<BTreeMap<String, String>>,
-    /// A counter that rises each time the network is created with settings that differ from the cluster's definition.
+    /// The revision of these settings, by which hosts tell which of two definitions is newer. It rises each time a host
+    /// creates the network again with different settings.
     // COMPAT(0.2.0): versions before 0.3.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// The program that created the network. `None` if the network comes from a configuration file, was created with
-    /// host-specific flags, or by version 0.1.0.
+    /// The program that created the network. `None` in these cases:
+    /// - The network's configuration file was written or edited by hand.
+    /// - The network was created with a flag that suits only one host, such as `--ip-range`.
+    /// - Version 0.1.0 created the network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
-    /// When the network was created on the defining host (Unix time). The agents compare it with the time of a removal.
+    /// When the network was created on the host that advertises this definition (Unix time). Removing the network from
+    /// the cluster affects only definitions that were created before the removal.
     // COMPAT(0.3.0): versions before 0.4.0 omit the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<u64>,
@@ -87,20 +93,21 @@ pub struct CreateFlags {
 }
 
 impl OverlayDefinition {
-    /// Creates a definition from link settings, without an MTU or further options.
+    /// Creates a definition with `vni`, and with the name, port, subnets and encryption from `settings`.
     #[must_use]
     pub fn new(vni: Vni, settings: &LinkSettings) -> Self {
         Self::default().with_links(vni, settings)
     }
 
-    /// Replaces the settings that a network's links show, except the MTU.
+    /// Sets `vni`, and copies the name, port, subnets and encryption from `settings`. The MTU stays unchanged.
     #[must_use]
     pub fn with_links(self, vni: Vni, settings: &LinkSettings) -> Self {
         let LinkSettings { name, port, subnets, encrypted, mtu: _ } = settings.clone();
         Self { name, vni, port, subnets, encrypted, ..self }
     }
 
-    /// Replaces the settings that the plugin reports in a request. The others are only known from `network create`.
+    /// Updates this definition with the settings that the plugin `vxlan-overlay` has sent in `check`. Fields that only
+    /// `network create` provides, such as `options`, stay unchanged.
     #[must_use]
     pub fn with_check(self, check: &Check) -> Self {
         Self {
@@ -111,15 +118,19 @@ impl OverlayDefinition {
         }
     }
 
-    /// Whether the definition comes from `network create` of cnm, podman or Docker, with version 0.3.0 or later. A
-    /// hand-written file, in contrast, can be edited or deleted without notifying the agent.
+    /// Whether `network create` of cnm, podman or Docker has created the network, with cnm 0.3.0 or later. False for a
+    /// hand-written configuration file, which can change without the agent's knowledge.
     #[must_use]
     pub const fn is_from_command(&self) -> bool {
         self.options.is_some()
     }
 
-    /// Returns the first difference that forbids connecting the containers of two hosts: either their packets would not
-    /// arrive, or one host lacks a protection of the other. Other settings can be changed on one host after the other.
+    /// Compares two hosts' definitions of an overlay, and returns the first difference that forbids traffic between
+    /// their containers:
+    /// - a difference that keeps packets from arriving, such as the VNI;
+    /// - a difference in an access restriction, such as `internal` or `icc`.
+    ///
+    /// Other settings may differ, so that an administrator can change them host by host.
     #[must_use]
     pub fn conflict(&self, other: &Self) -> Option<Difference> {
         self.link_conflict(other)
@@ -127,8 +138,10 @@ impl OverlayDefinition {
             .or_else(|| Difference::of_maps("option", "the default", &self.safety_options()?, &other.safety_options()?))
     }
 
-    /// Returns the first difference with which packets between two hosts would not arrive. Subnets only have to
-    /// overlap, so that they can be enlarged.
+    /// Compares two hosts' definitions of an overlay, and returns the first difference that breaks traffic between
+    /// them: name, VNI, port, encryption or subnets.
+    ///
+    /// Subnets that overlap count as equal, so that an administrator can enlarge a subnet host by host.
     #[must_use]
     pub fn link_conflict(&self, other: &Self) -> Option<Difference> {
         let difference = Difference::of_values("name", &self.name, &other.name)
@@ -190,8 +203,9 @@ impl OverlayDefinition {
             .or_else(|| Difference::of_maps("option", "the default", options.as_ref()?, other.options.as_ref()?))
     }
 
-    /// Whether containers are cut off from other networks. Returns `None` if the defining host does not report this
-    /// setting. Versions before 0.3.0 omit the field `internal`, so the flags in `creator` are the fallback.
+    /// Whether containers are cut off from other networks, or `None` if this definition does not say.
+    ///
+    /// Versions before 0.3.0 omit the field `internal`. The flag `--internal` in `creator` is then used instead.
     #[must_use]
     pub const fn is_internal(&self) -> Option<bool> {
         match (self.internal, &self.creator) {

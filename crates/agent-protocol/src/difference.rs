@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 
-/// A setting that has different values in two definitions of a network. All fields are worded for messages.
+/// A setting that has different values in two definitions of a network. The fields are strings for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     /// The name of the setting, for example `VNI`.

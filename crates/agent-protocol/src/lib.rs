@@ -1,8 +1,7 @@
 //! The protocol on the Unix socket of `overlay-agent`. Its clients are the plugin `vxlan-overlay` and the command
 //! `cnm`. A request is one line of JSON, and so is its response.
 //!
-//! The plugin does not use these types: it parses the few keys that it needs itself. One of the plugin's tests checks
-//! that the plugin's JSON matches these types.
+//! The plugin builds its requests with these types. From a response, it parses only the few keys that it needs.
 //!
 //! A host subnet is the range of an overlay's subnet from which one host assigns addresses. A host reserves ("claims")
 //! its host subnets by announcing them to the other hosts.
@@ -48,7 +47,7 @@ pub struct LinkSettings {
     pub port: u16,
     /// MTU of the containers' interfaces, in bytes.
     pub mtu: u32,
-    /// The subnets. Empty if the network has no addresses on this host yet.
+    /// The overlay's subnets. Empty if the overlay has no addresses on this host yet.
     pub subnets: BTreeSet<IpNet>,
     /// Whether WireGuard encrypts the packets between the hosts.
     // COMPAT(0.1.0-beta): that version cannot encrypt, and omits the field.
@@ -66,7 +65,7 @@ pub struct Endpoint {
     /// The ports that all hosts of the network publish for the container.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
-    /// Whether `cnm drain` was run for the container, so that its ingress ports get no new connections.
+    /// Whether `cnm drain` was run for the container. The routing mesh then sends it no new connections.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
 }
@@ -123,8 +122,8 @@ pub enum Request {
         /// The network's name.
         name: String,
     },
-    /// Stops new ingress connections to a container of this host. The response is delayed until the other hosts have
-    /// had time to apply the change.
+    /// Stops the routing mesh from sending new connections to a container of this host. The agent delays its response
+    /// until the other hosts have had time to apply the change.
     Drain {
         /// The names of the host ends of the container's veth pairs.
         links: Vec<String>,
@@ -135,13 +134,14 @@ pub enum Request {
     Examine {},
     /// Asks for the definitions of the networks that other hosts have created.
     Networks {},
-    /// Asks which tunnel address to use for a network whose configuration sets none. ADD sends this request before it
-    /// creates the VXLAN device.
+    /// Asks which local address a VXLAN device should get if the network's configuration sets none. ADD sends this
+    /// request before it creates the device.
     Tunnel {
         /// VXLAN network identifier.
         vni: Vni,
     },
-    /// Removes a host whose agent is not running from the cluster, which frees its host subnets.
+    /// Removes another host from the cluster, and frees the address ranges that were reserved for its containers. That
+    /// host's agent must not be running.
     Remove {
         /// The host's name or address.
         host: String,
@@ -150,8 +150,8 @@ pub enum Request {
     Leave {},
 }
 
-/// The payload of `Request::Check`, which is not CNI's CHECK command. It describes a network as the plugin's
-/// configuration on this host defines it. The agent checks it for conflicts with other hosts.
+/// An overlay's settings on this host, which the plugin `vxlan-overlay` sends in `Request::Check`. The agent checks
+/// them for conflicts with other hosts. This is not CNI's CHECK command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Check {
@@ -160,7 +160,7 @@ pub struct Check {
     /// The settings that must be the same on all hosts.
     #[serde(flatten, serialize_with = "LinkSettingsInCheck::serialize")]
     pub definition: LinkSettings,
-    /// Tunnel address of this host.
+    /// The address at which this host receives VXLAN packets (its tunnel address).
     pub local: IpAddr,
     /// How the plugin has chosen the tunnel address `local`.
     // COMPAT(0.1.0): that version omits the field.
@@ -170,7 +170,7 @@ pub struct Check {
     /// lies in a subnet listed in `host_prefixes`, the agent may choose another range instead.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, each with the prefix length of its host subnets.
+    /// The subnets that are divided between the hosts, each with the prefix length of the range that one host gets.
     // COMPAT(0.1.0-beta): that version omits the field, and always assigns addresses from `host_subnets`.
     #[serde(default)]
     pub host_prefixes: BTreeMap<IpNet, u8>,
@@ -181,8 +181,10 @@ pub struct Check {
     /// connected.
     #[serde(default)]
     pub claim: bool,
-    /// Whether the container is already connected, as for CNI's CHECK and for a repair. The agent then accepts settings
-    /// that contradict the cluster's definition, so that the container's firewall rules can still be restored.
+    /// Whether the container is already connected, as during CNI's CHECK or a repair. The agent then accepts settings
+    /// that conflict with other hosts' settings.
+    ///
+    /// A refusal would keep a repair from restoring the running container's firewall rules.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub connected: bool,
     /// Whether ports of containers are published on every host.
@@ -210,17 +212,19 @@ struct LinkSettingsInCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LocalSource {
-    /// The configuration sets no address, so the tunnel uses the agent's address or the default route's source address.
+    /// The configuration names no address or interface. The VXLAN device uses the address at which other hosts reach
+    /// the agent, or else an address of the default route's interface.
     Default,
     /// The address belongs to the interface to which the VXLAN device is bound.
     Interface,
-    /// The configuration sets the address. The agent never replaces it, whereas it replaces other tunnel addresses when
-    /// the host loses them.
+    /// The network's configuration fixes the VXLAN device's local address. The agent never changes that address, even
+    /// if it disappears from the host's interfaces.
     Fixed,
 }
 
 impl Check {
-    /// Creates a request that only checks the network's link settings and this host's tunnel address.
+    /// Creates a request to check an overlay's settings and this host's VXLAN address `local`. The request reserves no
+    /// address range.
     #[must_use]
     pub const fn new(vni: Vni, definition: LinkSettings, local: IpAddr) -> Self {
         Self {
@@ -238,7 +242,8 @@ impl Check {
         }
     }
 
-    /// Returns the host subnets that the configuration sets explicitly. The agent must not replace them.
+    /// Returns this host's address ranges that the configuration fixes with `rangeStart` and `rangeEnd`. The agent must
+    /// not choose other ranges in their place.
     #[must_use]
     pub fn fixed_subnets(&self) -> Vec<IpNet> {
         let host_subnets = self.host_subnets.iter().copied();
@@ -256,7 +261,7 @@ pub struct HostSubnets {
     pub subnets: BTreeSet<IpNet>,
     /// The gateway address of this host's bridge in each subnet.
     pub gateways: BTreeSet<IpAddr>,
-    /// The MAC address of the gateways.
+    /// The MAC address of this host's bridge, which is the containers' gateway.
     #[serde(default, rename = "gatewayMac")]
     pub gateway_mac: Option<String>,
     /// The addresses in this host's subnets that containers on other hosts use. IPAM must not assign them.
@@ -270,10 +275,10 @@ pub enum Response {
     /// This host can take part in the network.
     #[serde(rename_all = "camelCase")]
     Accepted {
-        /// The version of the names and types of the nftables sets in which the agent lists the allowed VXLAN senders.
-        /// The plugin compares it with its own version, to detect an outdated agent.
+        /// The layout version of the nftables sets in which the agent lists the hosts that may send VXLAN packets. A
+        /// lower number than the plugin's `FIREWALL_LAYOUT` means that the agent is outdated.
         firewall_layout: u32,
-        /// The host subnets that this host uses in the network. `None` if it has none.
+        /// The address ranges that are reserved for this host's containers in the network, if there are any.
         #[serde(rename = "hostParts", skip_serializing_if = "Option::is_none")]
         host_subnets: Option<HostSubnets>,
     },
@@ -287,14 +292,14 @@ pub enum Response {
     Network {
         /// The network's definition. `None` if no host has the network.
         network: Option<OverlayDefinition>,
-        /// Whether this host must create the network with exactly this definition. A host that has removed the network
-        /// may create it again with other settings.
+        /// Whether `network create` on this host must use the settings in `network`. False after this host has removed
+        /// the network, so that the user can create it again with other settings.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
     },
     /// The response to [`Request::Drain`].
     Drained {
-        /// The networks in which the container has ingress ports.
+        /// The networks in which the routing mesh publishes ports of the drained container.
         drained: BTreeSet<String>,
     },
     /// The response to [`Request::Networks`].
@@ -304,16 +309,17 @@ pub enum Response {
     },
     /// The response to [`Request::Tunnel`].
     Tunnel {
-        /// The address at which this host receives VXLAN packets. `None` tells the plugin to use the default route's
-        /// source address. The agent responds with `None` if other hosts may have chosen their addresses in that way,
-        /// because all tunnels of an overlay should use the same underlay network.
+        /// The local address for the VXLAN device: normally the address at which other hosts reach this agent.
+        ///
+        /// `None` tells the plugin to take an address of the default route's interface. The agent responds with `None`
+        /// if another host may have done the same, so that all hosts use the same underlay network.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].
     Removed {
         /// The name of the host.
         host: String,
-        /// The host subnets that the removed host had.
+        /// The address ranges that were reserved for the removed host's containers.
         subnets: BTreeSet<IpNet>,
     },
     /// The response to [`Request::Status`] and [`Request::Examine`].

@@ -23,10 +23,11 @@ pub struct Status {
     pub name: Option<String>,
     /// The UDP address of the agent on this host.
     pub address: Option<SocketAddr>,
-    /// The host subnets of this host.
+    /// The address ranges (host subnets) from which this host assigns container addresses.
     pub subnets: BTreeSet<IpNet>,
-    /// The version of the names and types of the nftables sets in which the agent lists the allowed VXLAN senders.
-    /// `cnm` compares it with its own version, to detect an agent that still runs from before an upgrade.
+    /// The layout version of the nftables sets in which the agent lists the hosts that may send VXLAN packets.
+    ///
+    /// A lower number than `cnm`'s `FIREWALL_LAYOUT` means that the agent was not restarted after an upgrade.
     // COMPAT(0.1.0-beta): that version omits the field.
     pub firewall_layout: u32,
     /// The other hosts.
@@ -40,7 +41,7 @@ pub struct Status {
     pub sent_bytes: u64,
     /// Bytes that the agent has received from other agents.
     pub received_bytes: u64,
-    /// Number of refused datagrams, by reason.
+    /// The number of received UDP datagrams that the agent has refused, by the reason for the refusal.
     pub refused_datagrams: BTreeMap<String, u64>,
 }
 
@@ -55,15 +56,17 @@ pub struct Host {
     /// Whether a heartbeat of the host's agent has arrived in the last five seconds. A host that is neither `alive` nor
     /// `down` still answers pings: probably only its agent has stopped, so its containers stay connected.
     pub alive: bool,
-    /// Whether the host is down: it sends no heartbeats and either answers no pings or has no valid cluster key. The
-    /// local agent then deletes the FDB and neighbour entries for the host's containers. The status lists such a host
-    /// for a day, or as long as host subnets are reserved for it.
+    /// Whether the host is down: no heartbeats arrive, and the host either answers no pings or has no valid cluster
+    /// key.
+    ///
+    /// The local agent deletes the FDB and neighbour entries for the containers of such a host. The host stays in the
+    /// status for a day, or as long as address ranges are reserved for it.
     #[serde(default)]
     pub down: bool,
     /// The version of the host's agent, if known.
     ///
-    /// COMPAT(0.1.0): the field is missing if this host runs 0.1.0-beta, or if this host runs 0.1.0 and the other host
-    /// runs 0.1.0-beta.
+    /// COMPAT(0.1.0): a local agent of 0.1.0-beta never reports this field. A local agent of 0.1.0 omits it for hosts
+    /// that run 0.1.0-beta.
     #[serde(default)]
     pub version: Option<String>,
     /// Time since the last heartbeat of the host's agent arrived, directly or relayed by other hosts.
@@ -77,15 +80,17 @@ pub struct Host {
     /// The host's tunnel address in each network.
     #[serde(default)]
     pub tunnel_addresses: BTreeMap<Vni, IpAddr>,
-    /// The networks in which the host had no container when its last heartbeat arrived. `cnm status` only warns about
-    /// an unreachable host if the host was idle in all common networks.
+    /// The networks in which the host had no container when its last heartbeat arrived.
+    ///
+    /// `cnm status` reports an unreachable host as an error if that host had a container in one of the local networks,
+    /// and otherwise as a warning.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub idle_networks: BTreeSet<Vni>,
-    /// The host subnets that the host uses, in all networks.
+    /// The address ranges (host subnets) from which the host assigns container addresses, in all networks.
     #[serde(default)]
     pub subnets: BTreeSet<IpNet>,
-    /// The results of testing the host's VXLAN ports. Empty unless the request was `Request::Examine`, and the host
-    /// runs an agent of version 0.2.0 or later.
+    /// The results of testing the host's VXLAN ports. Only `Request::Examine` runs this test, and only against hosts
+    /// with version 0.2.0 or later.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<TestedPort>,
 }
@@ -110,9 +115,9 @@ pub struct TestedPort {
 pub enum Encryption {
     /// All networks that the two hosts have in common are encrypted.
     All,
-    /// Only some of the common networks are encrypted.
+    /// Only some of the networks that the two hosts have in common are encrypted.
     Some,
-    /// None of the common networks is encrypted.
+    /// None of the networks that the two hosts have in common is encrypted.
     Nothing,
 }
 
@@ -121,21 +126,21 @@ pub enum Encryption {
 pub struct Network {
     /// VXLAN network identifier.
     pub vni: Vni,
-    /// Name, subnets, port and MTU.
+    /// The overlay's name, subnets, UDP port, MTU and encryption.
     #[serde(flatten)]
     pub definition: LinkSettings,
     /// The containers and gateways of all hosts.
     pub endpoints: Vec<Endpoint>,
 }
 
-/// A container or a gateway.
+/// An interface in an overlay: a container's interface, or the bridge with which a host acts as a gateway.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Name of the endpoint's host.
     pub host: String,
     /// MAC address.
     pub mac: String,
-    /// Addresses and names.
+    /// The endpoint's IP addresses, and its container's names and published ports.
     #[serde(flatten)]
     pub endpoint: crate::Endpoint,
 }

@@ -10,7 +10,7 @@ use std::str::FromStr;
 const PREFIX: &str = "cnm1";
 /// The last field of a token if the cluster has no key.
 const INSECURE: &str = "insecure";
-/// The length of 32 bytes in base64.
+/// The length of a cluster key (32 bytes) in base64.
 const KEY_LENGTH: usize = 44;
 /// `hide_keys` masks every sequence of at least this many base64 characters, because it may be part of a key. Ordinary
 /// words are shorter.
@@ -31,8 +31,8 @@ impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{PREFIX},{}", self.port)?;
         self.seeds.iter().try_for_each(|seed| write!(f, ",{seed}"))?;
-        // Put the keys last, because the parser notices a missing or incomplete key. It could not notice that a token
-        // was cut off in the list of addresses.
+        // Put the keys last, so that the parser detects a truncated token by its missing or incomplete key. A truncated
+        // list of addresses could still look valid.
         if self.keys.is_empty() { write!(f, ",{INSECURE}") } else { write!(f, ",{}", self.keys.join(",")) }
     }
 }
@@ -79,7 +79,7 @@ pub fn hide_keys(message: &str) -> String {
     message.split_inclusive(|character| !is_base64(character)).map(hide).collect()
 }
 
-/// Whether a word of a command line is a token or a key, or may be the beginning of a token.
+/// Whether a command-line argument is a cluster key, or contains a complete or truncated join token.
 #[must_use]
 pub fn is_secret(word: &str) -> bool {
     contains_token(word) || is_key(word)
