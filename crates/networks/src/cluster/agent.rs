@@ -36,13 +36,14 @@ pub fn require<T: DeserializeOwned>(request: &Request) -> Result<T, Error> {
     ask(request).map_err(|error| if error.code == Code::NotAvailable { error.with_details(diagnose()) } else { error })
 }
 
-/// Returns the agent's view of the cluster, without testing the other hosts. Fails like [`require`].
+/// Returns the agent's view of the cluster, without sending test packets to other hosts. If the agent does not answer,
+/// the error says how to start it.
 pub fn status() -> Result<Status, Error> {
     let (status, _) = status_with_json()?;
     Ok(status)
 }
 
-/// Like [`status`], and also returns the JSON, which includes the fields of newer agents.
+/// Returns the agent's status, both parsed and as JSON. The JSON keeps any fields of a newer agent that `Status` lacks.
 pub fn status_with_json() -> Result<(Status, Value), Error> {
     parse_status(require(&Request::Status {})?)
 }

@@ -22,16 +22,16 @@ struct Configuration {
     seeds: Option<Spanned<Value>>,
 }
 
-/// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents' port
-/// and the seeds.
+/// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents'
+/// port, and the addresses of the hosts to contact first.
 pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
     write(&configuration(token))
 }
 
 /// Writes the agent's configuration for `cnm cluster init`.
 ///
-/// `cnm cluster join` may overwrite the file of an earlier, unanswered join, but not the file of `init`. So this file
-/// begins with a comment, by which [`seeds_if_unedited`] tells the two apart.
+/// The file begins with a comment that names `init`. This keeps a later `cnm cluster join` from mistaking the file for
+/// the leftover of a failed join, which it would overwrite (see [`seeds_if_unedited`]).
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
     write(&format!("# Written by `cnm cluster init`.\n\n{}", configuration(token)))
 }
@@ -44,7 +44,8 @@ pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     if new == text { Ok(()) } else { write(&new) }
 }
 
-/// Returns the configured seeds, if the file is exactly what `cnm cluster join` writes for the token's port and keys.
+/// Returns `seeds`, the hosts to contact first, from the agent's configuration file. Returns `None` if the rest of the
+/// file differs from what `cnm cluster join` would write for `token`.
 pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     let text = fs::read_to_string(CONFIG_FILE).ok()?;
     let seeds = toml::from_str::<Configuration>(&text).ok()?.seeds?;
@@ -62,23 +63,22 @@ pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
     claims().map(|(_, name)| name)
 }
 
-/// Whether the agent's state files have this host's claim (its reserved host subnets) in an overlay, and that claim
-/// includes the overlay's driver options.
+/// Whether the agent's state files contain this host's driver options for the overlay `network`.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
     let mut claims = saved_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
     claims.any(|claimed| claimed["name"] == network && claimed["options"].is_object())
 }
 
-/// Deletes the file with this host's claim in a network. The agent notices the deletion, and releases the host subnets.
+/// Deletes the state file that records this host's reserved address ranges in an overlay. The agent notices the
+/// deletion, and releases the ranges.
 pub(super) fn delete_claim(network: &str) {
-    // Ignore errors: a claim that cannot be deleted expires later.
+    // Ignore errors: if the file stays, the reservation of this host's address ranges expires later.
     for (path, _) in claims().filter(|(_, name)| name == network) {
         let _ = fs::remove_file(path);
     }
 }
 
-/// Returns the state file and the network name of each claim, which is this host's reservation of host subnets in one
-/// overlay.
+/// Returns the state file and the name of each overlay in which this host has reserved address ranges.
 fn claims() -> impl Iterator<Item = (PathBuf, String)> {
     saved_files()
         .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))
@@ -110,8 +110,8 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
 
 /// Returns the configuration `text` with the missing `seeds` added, or `None` if the text cannot be parsed.
 ///
-/// The agent advertises the source address of its route to the first seed. New seeds go to the end of the list, so that
-/// this address does not change.
+/// New seeds go to the end of the list, because the first seed must stay the same: the agent takes its own address from
+/// its route to that seed.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     let Some(old_seeds) = toml::from_str::<Configuration>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));

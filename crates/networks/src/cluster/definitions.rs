@@ -33,8 +33,8 @@ pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 #[derive(Deserialize)]
 struct NetworkResponse {
     network: Option<OverlayDefinition>,
-    /// Whether this host must create the network with exactly the cluster's definition. A host that has removed the
-    /// network may create it again with other settings.
+    /// Whether `network create` on this host must use the overlay's settings from the other hosts. False after
+    /// this host has removed the overlay, so that the user can create it again with other settings.
     #[serde(default)]
     binding: bool,
 }
@@ -44,8 +44,8 @@ struct NetworksResponse {
     networks: Vec<OverlayDefinition>,
 }
 
-/// Fills in the settings that the user has left out from the cluster's definition of the overlay. Does nothing if no
-/// host has the overlay, or if the agent is not running.
+/// Completes a new overlay: copies each setting that the user has omitted from the cluster's overlay of the same name.
+/// Does nothing if there is no such overlay, or the agent is not running.
 pub fn inherit_options(new: &mut NewNetwork) {
     if new.driver != Driver::Overlay || new.options.get("controlPlane").is_some_and(|name| name == "evpn") {
         return;
@@ -76,8 +76,10 @@ pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
     overlays
 }
 
-/// Compares a new network with the cluster's overlays. Overlapping subnets of an overlay with another name only cause a
-/// warning: they are harmless as long as no host needs both networks.
+/// Checks a new network for conflicts with the cluster's overlays.
+///
+/// If a subnet overlaps the subnet of an overlay with another name, the user only gets a warning. The overlap is
+/// harmless as long as no host needs both networks.
 ///
 /// # Errors
 /// If the cluster has an overlay with the same name but different settings.
@@ -109,8 +111,10 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Fills in each subnet's default `hostPrefix`, the prefix length of its host subnets. A definition without `options`
-/// stays unchanged: it comes from a hand-written file, or from a version before 0.3.0.
+/// Gives each subnet without a `hostPrefix` the default value. `hostPrefix` is the prefix length of the address range
+/// that each host gets.
+///
+/// Does nothing for a network from a hand-written file, or from a version before 0.3.0.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;
@@ -121,8 +125,8 @@ fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     network
 }
 
-/// Frees this host's subnets in a removed overlay, and reports the removal to the cluster. Returns whether other hosts
-/// may still have the network.
+/// Releases this host's address ranges in a removed overlay, and reports the removal to the cluster. Returns whether
+/// other hosts may still have the overlay.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
     let response = agent::ask::<NetworkResponse>(&Request::Forget { name: name.to_owned() });
@@ -164,7 +168,7 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
     new
 }
 
-/// Fills in the settings that `new` lacks from an overlay's definition. The user's own choices are kept.
+/// Copies each setting that the user has not chosen in `new` from the existing overlay `network`.
 pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
@@ -217,8 +221,10 @@ fn set_missing_option(new: &mut NewNetwork, name: &str, value: String) {
     }
 }
 
-/// Advertises a new overlay's settings to the cluster. If they differ from the settings that the cluster knows under
-/// this name, their version number is incremented, so that other hosts can tell which settings are newer.
+/// Advertises a new overlay's settings to the cluster.
+///
+/// If the cluster has an overlay of this name with other settings, the new settings get the next version number. Other
+/// hosts can then tell which settings are newer.
 pub fn define(network: &NetworkConfig) {
     let Some(new) = definition(network) else { return };
     let version = find(&new.name).map_or(1, |current| {
@@ -266,17 +272,19 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
         options: network.metadata.options.clone(),
         labels: network.metadata.labels.clone(),
     });
-    // Check that another host can recreate this network from `creator`: generate that host's configuration, and compare
-    // its plugins with the local file. They differ if the file was edited, or was created with a flag that `creator`
-    // lacks, such as `--ip-range`.
+    // Test whether the flags in `creator` are enough to recreate this network on another host: generate a configuration
+    // from these flags, and compare it with the local file. The test fails if the file was edited, or if the user gave
+    // a flag that `CreateFlags` does not store, such as `--ip-range`.
     let copy =
         to_new_network(&OverlayDefinition { creator: Some(creator.clone()), ..overlay.clone() }).conflist().ok()?;
-    // An IP address as `underlay` is valid only on this host, unlike an interface name.
+    // Other hosts cannot copy the option `underlay` if its value is this host's IP address. They can copy an interface
+    // name.
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
 }
 
-/// Returns the definition of an overlay whose control plane is `overlay-agent`, and `None` for any other network.
+/// Returns the settings of an overlay that all its hosts must share. `None` unless `network` is a valid overlay that
+/// uses `overlay-agent`.
 pub fn definition(network: &NetworkConfig) -> Option<OverlayDefinition> {
     let overlay = network.overlay()?;
     if !overlay.uses_agent() {

@@ -30,13 +30,15 @@ use crate::store;
 
 /// How long the agent may need to start, and to get a response of another host.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `cnm cluster join` waits for the token's hosts to answer if this host is already a member. After that time,
-/// it adds their addresses to `seeds` in the agent's configuration.
+/// How long a repeated `cnm cluster join` waits for an answer from the hosts in the join token. If none answers, they
+/// are added to `seeds`, the hosts that the agent contacts first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The agent advertises for 1.5 seconds that its host leaves. A host whose last heartbeat is older than this limit may
-/// have missed that message.
+/// `cnm cluster leave` assumes that another host has received the leave message if that host's last heartbeat is
+/// younger than this.
+///
+/// The limit is just below the 1.5 seconds during which the agent sends the message.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const TOKEN_SEEDS: usize = 3;
@@ -55,7 +57,7 @@ pub enum Started {
 pub struct Removed {
     /// The host's name.
     pub host: String,
-    /// The host subnets that the removal has freed.
+    /// The address ranges that were reserved for the removed host's containers, and are free again.
     pub subnets: BTreeSet<IpNet>,
 }
 
@@ -74,8 +76,8 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
             .with_details("`ip address show` lists this host's addresses"));
     }
 
-    // Write `--address` as the only entry of `seeds`. The agent advertises the source address of its route to the first
-    // seed, which is then this address.
+    // Make the agent advertise `--address` as its own address, by writing it as the only entry of `seeds`. This works
+    // because the agent advertises the source address of its route to the first seed.
     let seeds = address.into_iter().collect();
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
@@ -93,8 +95,10 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
 
 /// Joins the cluster that a token describes.
 ///
-/// If this host is a member already but reaches none of the token's hosts, they are added to its seeds. If an earlier
-/// join has never reached another host, the new token replaces the earlier configuration.
+/// If the agent has a configuration already, there are two cases:
+/// - An earlier join wrote the configuration, and no host has ever answered. The new token replaces it.
+/// - This host is a member of the cluster. If it reaches none of the hosts in the token, they are added to `seeds`, the
+///   hosts that the agent contacts first.
 ///
 /// # Errors
 /// If the host is in another cluster, or the agent does not start.
@@ -126,7 +130,8 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     Ok(started)
 }
 
-/// Replaces the configuration of `current_token` with the settings of `token`, and reloads or stops a running agent.
+/// Rewrites the agent's configuration file from the join `token`, and reloads or stops a running agent. `current_token`
+/// holds the port and the keys of the old file.
 fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token) -> Result<(), Error> {
     let has_same_seeds = agent_files::seeds_if_unedited(current_token).as_ref() == Some(&token.seeds);
     if has_same_seeds && (current_token.port, &current_token.keys) == (token.port, &token.keys) {
@@ -177,8 +182,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): that version's `cnm cluster init` writes the same kind of file as `join`, but lists no other host
-    // in `seeds`. So the file comes from a join only if a seed is another host's address.
+    // COMPAT(0.2.0): that version's `cnm cluster init` does not mark its configuration file, so the file looks as if
+    // `join` had written it. Tell the two apart by `seeds`: only `join` lists another host there.
     Ok(!are_own_addresses(&seeds)?)
 }
 
@@ -202,7 +207,8 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
         )))
 }
 
-/// Returns the token with which other hosts join. It lists this host and a few other reachable hosts as seeds.
+/// Returns the token with which other hosts join. It contains the addresses of this host and of a few other reachable
+/// hosts.
 ///
 /// # Errors
 /// If the agent's configuration is missing or not valid.
@@ -214,8 +220,8 @@ pub fn token() -> Result<Token, Error> {
     })?;
 
     let hosts = agent::ask::<Status>(&Request::Status {}).map(|status| status.hosts).unwrap_or_default();
-    // List only hosts of this host's IP family: a host behind NAT is known by its IPv6 address inside the WireGuard
-    // tunnels, which a new host cannot reach.
+    // Put only addresses of this host's IP family into the token. In an IPv4 cluster, this skips the hosts behind NAT:
+    // they are listed with an IPv6 address inside the WireGuard tunnels, which a joining host cannot reach.
     let is_ipv4 = token.seeds[0].is_ipv4();
     let other_hosts = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
     token.seeds.extend(other_hosts.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
@@ -269,7 +275,8 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
     Ok(removed)
 }
 
-/// Fails if this host has a container in an overlay. Needed only while the agent, which has the same check, is stopped.
+/// Fails if this host has a container in an overlay. `cnm cluster leave` calls this only if the agent is stopped,
+/// because a running agent does the check itself.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
     let configured = store::networks(runtime)?.into_iter().filter(|network| definitions::definition(network).is_some());
     let names: BTreeSet<String> =

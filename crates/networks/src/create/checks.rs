@@ -91,10 +91,12 @@ pub fn has_dns(runtime: &Runtime) -> bool {
     status.is_ok()
 }
 
-/// Checks the subnets that the user has chosen for a network, and adds a free subnet for each family that has none.
+/// Checks the subnets that the user has chosen for a network, and adds a free subnet for each enabled address family
+/// that has none.
 ///
-/// `families` says whether the user has enabled or disabled IPv4 and IPv6. Without such a choice, the given subnets
-/// decide. As in Docker, subnets of a disabled family are dropped.
+/// `families` says whether the user has explicitly enabled or disabled IPv4 and IPv6. As in Docker, subnets of a
+/// disabled family are dropped. By default, a family is enabled if the user has given a subnet for it, and a network
+/// without subnets gets IPv4.
 ///
 /// # Errors
 /// If a subnet overlaps a subnet in use, no free subnet is left, or both families are disabled.
@@ -124,8 +126,8 @@ pub fn complete_subnets(
     }
 
     let with_subnet = Families::of_subnets(&subnets);
-    // IPv4 is on by default, unless the user gave an IPv6 subnet without `--ipv6`. IPv6 is on by default only if the
-    // user gave an IPv6 subnet.
+    // An explicit `--ipv4` or `--ipv6` wins. Otherwise, add a missing IPv4 subnet, except if the user gave an IPv6
+    // subnet without `--ipv6`: that asks for an IPv6-only network. Never add an IPv6 subnet unasked.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || with_subnet.v6.is_none());
     let wants_v6 = families.v6.unwrap_or(with_subnet.v6.is_some());
     if !wants_v4 && !wants_v6 {

@@ -34,9 +34,10 @@ pub struct Choices {
 /// A function that decides whether a default option applies to a network, given the user's choices and all options.
 type Condition = fn(&Choices, &OptionValues) -> bool;
 
-/// The default options that could contradict the user's choices, each with the condition under which a new network gets
-/// it. For example, `host_ipv4` sets the source address for masquerading, so it suits only a network that masquerades.
-/// An option with aliases is listed under its first name in `options::OPTIONS`.
+/// The options from `/etc/cni/cnm.toml` that a new network gets only under a condition.
+///
+/// For example, `host_ipv4` sets the source address for masquerading, so only a network that masquerades gets it. An
+/// option with aliases is listed under its first name in `options::OPTIONS`.
 const CONDITIONS: [(&str, Condition); 7] = [
     ("com.docker.network.host_ipv4", |choices, options| choices.masquerades(options, "gatewayModeIPv4")),
     ("com.docker.network.host_ipv6", |choices, options| choices.masquerades(options, "gatewayModeIPv6")),
@@ -48,8 +49,9 @@ const CONDITIONS: [(&str, Condition); 7] = [
 ];
 
 impl Choices {
-    /// Returns the value that `options` set for a key of the driver's plugin. Returns null if the key is not set, or an
-    /// option is invalid; a later step reports invalid options.
+    /// Translates the `-o` options to the main plugin's configuration, and returns the value of `key` in it.
+    ///
+    /// Returns null if the key is not set or an option is invalid. A later step reports invalid options.
     fn driver_key(&self, options: &OptionValues, key: &str) -> Value {
         options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
     }
@@ -62,8 +64,8 @@ impl Choices {
             && self.driver_key(options, mode) != "routed"
     }
 
-    /// Whether a default option may enable or disable an address family: neither the user nor the choice of the IPAM
-    /// plugin has decided that already.
+    /// Whether `/etc/cni/cnm.toml` may enable or disable `family` for this network. It may not if the user has made
+    /// that choice, or if an IPAM plugin other than `host-local` assigns the addresses.
     fn is_undecided(&self, family: Family) -> bool {
         !self.dhcp && self.other_ipam.is_none() && self.families.get(family).is_none()
     }
@@ -91,9 +93,9 @@ impl Defaults {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
             Some(names) => names.iter().all(|name| !options.contains_key(*name)),
-            // The network driver has no such option. Keep the default, so that validation reports the mistake. With
-            // `mode=unmanaged` it is no mistake, so drop it: such a network gets the defaults of `bridge`, but supports
-            // only some of them.
+            // `cnm.toml` has an option that the driver does not support. Keep the option, so that validation reports
+            // it. The exception is a bridge with `mode=unmanaged`: it shares the defaults of ordinary bridges but
+            // supports fewer options, so drop the option silently.
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 
@@ -108,9 +110,9 @@ impl Defaults {
 
     /// Reads a new network's default options from `/etc/cni/cnm.toml`.
     ///
-    /// An overlay that already exists in the cluster keeps its shared options, so it gets only the defaults that may
-    /// differ between hosts. It also gets `encrypted`, so that a host that requires encryption refuses an unencrypted
-    /// overlay.
+    /// If the cluster already has an overlay of this name, only these defaults are returned:
+    /// - options that may differ between hosts, such as `underlay`;
+    /// - `encrypted`, so that a host whose file demands encryption fails to join an unencrypted overlay.
     ///
     /// # Errors
     /// If the file is not valid.

@@ -1,4 +1,7 @@
-//! Creates a network: writes its CNI configuration file.
+//! Creates a network, for `cnm network create`.
+//!
+//! It completes the user's flags with the defaults in `/etc/cni/cnm.toml` and with free subnets, checks the result, and
+//! writes the CNI configuration file. An overlay is then advertised to the other hosts of the cluster.
 
 pub mod checks;
 pub mod defaults;
@@ -44,7 +47,7 @@ pub struct CreateOptions {
     pub ipam_driver: IpamDriver,
     /// `--ipam-opt`.
     pub ipam_opt: Vec<(String, String)>,
-    /// `--scope`.
+    /// `--scope`. Only overlays accept a value other than `local`.
     pub scope: Option<String>,
 }
 
@@ -61,7 +64,8 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
-/// Creates a network whose options include the `defaults` already.
+/// Creates a network whose options already include the `defaults` from `/etc/cni/cnm.toml`. The argument only lets
+/// warnings say which options come from that file.
 fn create_with_defaults(
     runtime: &Runtime,
     mut new: NewNetwork,
@@ -102,7 +106,8 @@ fn create_with_defaults(
     let network = conflist.to_network(&runtime.config_dir)?;
     check_bursts(&network)?;
 
-    // `zz-` sorts the file last, because containerd and CRI-O use the directory's first file for pods.
+    // containerd and CRI-O use the directory's first file as the pod network. The prefix `zz-` sorts this file last, so
+    // that it does not take the pod network's place.
     let file = runtime.config_dir.join(format!("zz-{name}.conflist"));
     if file.exists() {
         let error = Error::config(format!("{} exists, but does not define the network {name}", file.display()));
@@ -132,8 +137,9 @@ fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Advertises a new overlay to the cluster, and lets this host publish the overlay's ingress ports. Warns if the new
-/// network has the name of one of the cluster's overlays, but another driver.
+/// Advertises a new overlay to the cluster. With the option `ingress`, this host also joins the routing mesh.
+///
+/// Warns if the new network is not an overlay, but has the name of an overlay on other hosts.
 fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
     let name = &network.name;
     definitions::define(network);
@@ -216,7 +222,7 @@ fn check_host(
     Ok(())
 }
 
-/// Returns the user's choices that decide which default options the network can have.
+/// Collects the flags, such as `--internal`, that decide which defaults from `/etc/cni/cnm.toml` suit the new network.
 fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
     Ok(Choices {
         driver: new.driver.with_mode(&new.options)?,

@@ -52,15 +52,16 @@ pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
 
 /// Whether a network is an overlay that exists only on other hosts, and so has no configuration file here.
 pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
-    // `is_built_in` is true for every network that comes neither from a file nor from a saved result.
+    // Despite its name, `is_built_in` is true for every configuration that cnm generates in memory. That includes the
+    // overlays of other hosts.
     network.is_built_in() && network.main_plugin().kind() == PluginKind::Overlay
 }
 
 /// Returns the settings with which `cnm network create` can create another host's overlay on this host.
 ///
 /// # Errors
-/// If the overlay is unknown, or `cnm` has not created it. For an overlay of Docker or podman, the error shows the
-/// engine's command: if `cnm` created the network, the engine could not use that name on this host.
+/// If the overlay is unknown, or was not created with `cnm`. If Docker or podman created it, the error tells the user
+/// to run that engine's `network create` on this host. A copy made by `cnm` would take the name that the engine needs.
 pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
     let missing = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {

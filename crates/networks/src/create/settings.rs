@@ -15,7 +15,7 @@ use crate::text::misspelling::most_similar;
 
 /// The file with the address pools and default options for new networks.
 pub(crate) const FILE: &str = "/etc/cni/cnm.toml";
-/// The example of valid settings that errors show.
+/// An example of valid settings, which is appended to errors about an invalid `cnm.toml`.
 const EXAMPLE: &str = "expected: default-address-pools = [{ base = \"10.80.0.0/14\", size = 24 }], or options like: \
                        default-network-opts.bridge.mtu = \"1400\"";
 
@@ -33,7 +33,7 @@ impl CreateSettings {
     /// Reads `/etc/cni/cnm.toml`. Returns empty settings if the file is missing, or the user may not read it.
     ///
     /// # Errors
-    /// If the file cannot be read or is invalid.
+    /// If the file is invalid, or reading it fails for another reason.
     pub fn read() -> Result<Self, Error> {
         match text::read(FILE) {
             Ok(text) => Self::parse(&text).map_err(|error| error.context(FILE)),

@@ -1,4 +1,7 @@
-//! The CNI configuration of a new network.
+//! Generates the CNI configuration (`.conflist`) of a new network from the flags of `network create`.
+//!
+//! The first plugin is the driver's, such as `bridge`. `portmap`, `firewall`, `bandwidth`, `tuning` and `dnsname`
+//! follow as needed.
 
 use cni::{Error, Version};
 use libcni::id::network_id;
@@ -99,9 +102,8 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // If the key `internal` is missing, `dnsname` guesses it from the routes, and forwards no queries upstream
-            // for a network that looks internal. So set the key explicitly whenever the network may lack a default
-            // route.
+            // `dnsname` forwards no queries upstream in an internal network. Without the key `internal`, it may mistake
+            // a network without a default route for an internal one. So set the key whenever that route may be missing.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -110,8 +112,8 @@ impl NewNetwork {
         Ok(plugins)
     }
 
-    /// Checks that the option `ingress` is not combined with `--internal` or `icc=false`. Both would block the packets
-    /// to ingress ports.
+    /// Checks that the option `ingress` (the routing mesh) is not combined with `--internal` or `icc=false`. Either
+    /// would block the connections that the mesh forwards to containers.
     fn check_ingress(&self, options: &options::Options) -> Result<(), NetworkError> {
         let (what, advice) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
@@ -136,8 +138,8 @@ impl NewNetwork {
         Ok(())
     }
 
-    /// Checks that the containers can reach a DHCP server, and that no subnet was chosen, because the server assigns
-    /// the addresses.
+    /// Checks that a network can use `--ipam-driver dhcp`: it must not be an overlay, be internal, or have a
+    /// `--subnet`.
     fn check_dhcp(&self) -> Result<(), Error> {
         let (why, advice) = if self.driver == Driver::Overlay {
             ("an overlay is not connected to the LAN", "use -d macvlan")
@@ -167,9 +169,9 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // The gateway mode `nat` gives Docker's default: other networks and machines reach only published ports.
-            // The `firewall` plugin's `ingressPolicy` is no substitute, because it also keeps other networks from
-            // reaching published ports.
+            // Isolate the network as Docker does: with the gateway mode `nat`, other networks and machines reach only
+            // published ports. The `firewall` plugin's `ingressPolicy` would be too strict, because it also keeps other
+            // networks from reaching published ports.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));

@@ -43,13 +43,14 @@ pub struct NewNetwork {
     pub dns: bool,
     /// The upstream DNS servers. If the list is empty, the host's servers are used.
     pub dns_servers: Vec<IpAddr>,
-    /// The driver's options (`-o KEY=VALUE`), with the names of Docker, podman or the plugin.
+    /// The driver's options (`-o KEY=VALUE`). A key may be Docker's, podman's or the CNI plugin's name for the option.
     pub options: BTreeMap<String, String>,
     /// `--label`: metadata by which users can filter networks.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Whether the user wants IPv4 and IPv6 in a new network. `None` means that the subnets decide.
+/// Whether the user has enabled or disabled IPv4 and IPv6 for a new network. With `None`, that is inferred from the
+/// `--subnet` flags.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Families {
     /// `--ipv4`.

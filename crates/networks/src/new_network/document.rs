@@ -1,4 +1,7 @@
 //! Edits the JSON of a `.conflist`, a network's list of plugins. Code that only reads a network uses `libcni::views`.
+//!
+//! An edited list becomes either the network's file, or one container's copy, which is saved with the container's CNI
+//! result. The *main plugin* is the plugin that creates the container's interface, such as `bridge`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,13 +15,14 @@ use serde_json::{Map, Value, json};
 
 use crate::text::readable::Readable;
 
-/// The key in `args` with a container's `--gw-priority`.
+/// The key in a conflist's `args` object that records a container's `--gw-priority`.
 const GATEWAY_PRIORITY: &str = "gateway_priority";
-/// The key in `args` that records the sysctls of one container's `--driver-opt`. They cannot be read back from the
-/// plugin `tuning`, where they are merged with the network's sysctls.
+/// The key in a conflist's `args` object that records the sysctls from one container's `--driver-opt`.
+///
+/// The configuration of `tuning` has these sysctls, too, but there they cannot be told from the network's sysctls.
 const ENDPOINT_SYSCTLS: &str = "endpoint_sysctls";
 
-/// An editable list of plugins. Only the module `new_network` knows its keys.
+/// The editable JSON of a `.conflist`. Code outside the module `new_network` edits it only through methods.
 #[derive(Debug, Clone)]
 pub struct Conflist {
     pub(super) json: Value,
@@ -33,7 +37,8 @@ pub(crate) struct EndpointSettings {
 }
 
 impl EndpointSettings {
-    /// Reads the options from a saved configuration. Invalid options count as missing.
+    /// Reads a container's gateway priority and sysctls from the conflist that was saved with its CNI result. Invalid
+    /// values count as missing.
     pub(crate) fn read(config: &[u8]) -> Self {
         let conflist: Value = serde_json::from_slice(config).unwrap_or_default();
         let args = &conflist["args"];
@@ -45,12 +50,12 @@ impl EndpointSettings {
 }
 
 impl Conflist {
-    /// Wraps a generated list that begins with the main plugin, such as `bridge`.
+    /// Wraps the JSON of a generated conflist. Its first plugin must be the main plugin, such as `bridge`.
     pub(super) const fn new(json: Value) -> Self {
         Self { json, main_index: 0 }
     }
 
-    /// Returns a copy of an existing network's list.
+    /// Returns an editable copy of an existing network's conflist.
     pub(crate) fn of(network: &NetworkConfig) -> Result<Self, Error> {
         let mut document = Json::parse(&network.bytes)?;
         // Normalise the key `plugins`, which the file may spell in another case, like `Plugins`.
@@ -58,7 +63,7 @@ impl Conflist {
         Ok(Self { json: json!(document), main_index: network.main_plugin_index() })
     }
 
-    /// Returns the compact JSON that is saved with an attachment.
+    /// Returns the conflist as compact JSON, the form in which it is saved with a container's CNI result.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.json.to_string().into_bytes()
     }
@@ -68,13 +73,13 @@ impl Conflist {
         serde_json::to_string_pretty(&Readable(&self.json)).unwrap_or_default() + "\n"
     }
 
-    /// Parses the list as a network without a file.
+    /// Converts the conflist to a `NetworkConfig` in memory, without writing a file.
     pub fn to_network(&self, config_dir: &Path) -> Result<NetworkConfig, Error> {
         NetworkConfig::from_saved(&self.to_bytes(), config_dir)
     }
 
-    /// Whether two lists have the same plugins with the same keys. It does not matter whether
-    /// `ipam.args.stableAddresses` is spelled out.
+    /// Whether two conflists have the same plugins with the same settings. For `host-local`, a missing `ipam.args`
+    /// counts as `{"stableAddresses": true}`.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
         let mut lists = [self.clone(), other.clone()];
         lists.iter_mut().for_each(Self::enable_stable_addresses);
@@ -107,8 +112,10 @@ impl Conflist {
         self.enable_stable_addresses();
     }
 
-    /// Makes `host-local` give a restarted container its earlier address, also if a runtime such as nerdctl reads the
-    /// network's file itself.
+    /// Sets `ipam.args.stableAddresses`, with which `host-local` gives a restarted container its previous address.
+    ///
+    /// The key is stored in the network's file, so that it also applies when a runtime such as nerdctl calls the
+    /// plugins without cnm.
     fn enable_stable_addresses(&mut self) {
         let ipam = &self.main_plugin()["ipam"];
         if kind_of(ipam) == PluginKind::HostLocal && ipam["args"].is_null() {
@@ -128,7 +135,8 @@ impl Conflist {
 
     fn mark_created_by_engine(&mut self, id_key: &str, id: &str, options: &BTreeMap<String, String>) {
         self.json[id_key] = json!(id);
-        // cnm keeps every network's options in podman 4's key, even for Docker.
+        // cnm reads every network's options from `podman_options`, a key that podman 4 defined. So use that key for
+        // Docker's networks, too.
         self.json["args"]["podman_options"] = json!(options);
         // Keep libcni from appending the plugin files in `/etc/cni/net.d/NETWORK` to a Docker or podman network.
         self.json["loadOnlyInlinedPlugins"] = json!(true);
@@ -136,8 +144,8 @@ impl Conflist {
 
     /// Removes `portmap` from a Docker network's list, because Docker publishes ports on this host itself.
     ///
-    /// A `portmap` with `ingress`, which publishes ports on all hosts, stays and moves to the end of the list. If it
-    /// refuses a port, `dnsname` has then already registered the container's DNS names.
+    /// The exception is a `portmap` with `ingress`, which publishes ports on all hosts. It moves to the end of the
+    /// list, after `dnsname`, so that the container gets its DNS names even if `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

@@ -24,13 +24,14 @@ const WITHOUT_INTERFACE: [&str; 12] = [
 /// Drivers whose packets bypass the host's IP stack, so the host cannot publish their containers' ports. The same is
 /// true for macvlan and ipvlan, which have their own [`Driver`] variants.
 const WITHOUT_HOST: [&str; 9] = ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// cnm's driver plugins that are not in [`WITHOUT_HOST`]. They are listed so that `--ipam-driver` can refuse them.
+/// cnm's plugins that are network drivers, except for the plugins in [`WITHOUT_HOST`]. `--ipam-driver` refuses the
+/// names in both lists.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driver {
-    /// A bridge that the network creates.
+    /// A Linux bridge that cnm creates for the network.
     Bridge,
     /// An existing host bridge that is connected to a LAN. Users select it with the driver `bridge` and podman's option
     /// `mode=unmanaged`.
@@ -82,7 +83,7 @@ impl Driver {
         }
     }
 
-    /// The option that names the interface of the host: the bridge, or the parent of macvlans and ipvlans.
+    /// Returns the `-o` option that `--interface-name` sets: the bridge's name, or the parent interface.
     pub(crate) const fn interface_option(self) -> &'static str {
         match self {
             Self::Bridge | Self::UnmanagedBridge | Self::Overlay => "com.docker.network.bridge.name",

@@ -18,7 +18,7 @@ pub enum Cause {
     Options(Vec<String>),
     /// A subnet that the user has chosen is in use.
     SubnetInUse,
-    /// Anything else.
+    /// The cause is neither a driver option nor a subnet in use.
     Other,
 }
 

@@ -1,4 +1,4 @@
-//! The addresses of a new network: the configuration of its IPAM plugin.
+//! Builds the `ipam` object of a new network from flags such as `--subnet`, `--ip-range` and `--ipam-opt`.
 //!
 //! An overlay's subnet is divided into host subnets: each host assigns addresses from its own range, and is the gateway
 //! of that range. The option `hostPrefix` sets their prefix length.
@@ -34,7 +34,8 @@ impl NewNetwork {
     pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
-        // `range` omits `hostPrefix` for a subnet that it does not fit. Fail only if the option fits no subnet.
+        // The option `hostPrefix` need not suit every subnet: 26 can divide an IPv4 /16, but not an IPv6 /64. Fail only
+        // if `self.range` has applied it to no subnet.
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
         {
@@ -153,8 +154,10 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     routes.filter(|route| DEFAULT_ROUTES.iter().any(|destination| route["dst"] == *destination)).collect()
 }
 
-/// Completes the default routes of an IPAM plugin other than `host-local` and `dhcp`, and sets their `metric`. Fails if
-/// there is a metric but no default route.
+/// Adds missing default routes to the configuration of the IPAM plugin `static`. Then sets `metric` on the default
+/// routes in `ipam`, whichever plugin it configures.
+///
+/// Fails if there is a metric but no default route. Not used for `host-local` and `dhcp`.
 pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Option<u32>) -> Result<(), Error> {
     let routes = complete_default_routes(driver, ipam);
     let Some(metric) = metric else { return Ok(()) };
@@ -209,15 +212,16 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// Returns the value of the overlay option `hostPrefix` if it applies to this subnet. It applies if the subnet has
-    /// no IP range, and can be divided into host subnets of that prefix length.
+    /// Returns `option`, the prefix length of each host's range in an overlay, if this subnet can be divided into such
+    /// ranges. Returns `None` if it cannot, or if the subnet has an `--ip-range`.
     fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         option.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
 
-    /// Returns the gateway of the overlay's host subnet that contains `address`. With `--ip-range`, returns the range's
-    /// gateway instead. `host_prefix` is the value of the option `hostPrefix`.
+    /// Returns the gateway that an overlay container with `address` would have: the first address of its host's range.
+    ///
+    /// That range is `--ip-range` if given. Otherwise its prefix length is `host_prefix`, or the default length.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
@@ -253,8 +257,8 @@ impl Conflist {
 
         for (key, value) in options {
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
-            // For `IpamDriver::Plugin`, `plugin_conf` has already copied the options. Copying `routes` again would
-            // overwrite the default routes that were added since.
+            // The configuration of an `IpamDriver::Plugin` was built from these options, so it has them already.
+            // Setting the option `routes` again would overwrite the default routes that cnm has added.
             if !matches!(driver, IpamDriver::Plugin(_)) {
                 self.main_plugin_mut()["ipam"][key] = options::json_or_text(value);
             }

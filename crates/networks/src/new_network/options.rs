@@ -1,4 +1,7 @@
-//! The options of network drivers (`-o KEY=VALUE`), with the names of Docker, podman and the plugins.
+//! Translates the options of network drivers (`-o KEY=VALUE`) to keys in the CNI plugins' configuration.
+//!
+//! An option can have several names, because Docker, podman and the plugins name it differently. For example,
+//! `-o parent=eth0` and `-o master=eth0` both set the key `master` of the plugin `macvlan`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +23,8 @@ use crate::text::misspelling::most_similar;
 const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
 /// The drivers that connect each container with a veth pair.
 const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];
-/// Marks an option that every driver supports. The list is empty because any CNI plugin can be a driver.
+/// Stands for "every driver" in an option's list of drivers. The drivers cannot be enumerated, because any CNI plugin
+/// can be one.
 const ALL: &[Driver] = &[];
 
 /// What an option changes in the configuration.
@@ -32,15 +36,16 @@ enum Setting {
     Number(&'static str),
     /// A key of the driver's plugin whose value is a string.
     Text(&'static str),
-    /// A key of the driver's plugin whose value is a list. The option has a colon between the elements.
+    /// A key of the driver's plugin whose value is a list. The user separates the items with colons: `eth0:eth1`.
     List(&'static str),
     /// A key whose value is a number of bits. The option may end with `k`, `M` or `G`.
     Bits(&'static str),
-    /// A key of a chained plugin. The fields are the plugin's name, like `portmap`, and the key's setting.
+    /// A key of a chained plugin. For example, `Chained("portmap", &Text("defaultHostIP"))` sets the string
+    /// `defaultHostIP` in the configuration of `portmap`.
     Chained(&'static str, &'static Setting),
     /// An option that is not passed to a plugin. [`families`], [`Driver::with_mode`] or `cnm connect` reads it.
     ReadByCnm,
-    /// Whether other networks reach only published ports.
+    /// The option `isolate`: whether other networks reach this network's containers only through published ports.
     Isolate,
     /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     HostPrefix,
@@ -65,18 +70,20 @@ impl Setting {
 /// Whether the hosts of an overlay must agree on an option.
 #[derive(Clone, Copy)]
 pub(super) enum Scope {
-    /// All hosts must use the same value. The fields are the name under which hosts exchange the option, and its
-    /// default value, which they omit. The option travels in `OverlayDefinition`, the overlay's cluster-wide settings.
+    /// All hosts of an overlay must use the same value, and advertise it in the map `OverlayDefinition::options`.
+    ///
+    /// The first field is the option's key in that map. The second is its default value, which is not advertised.
     Cluster(&'static str, DefaultValue),
-    /// All hosts must use the same value. They exchange it as a separate field of `OverlayDefinition`, like `vni`.
+    /// All hosts of an overlay must use the same value. The option has its own field in `OverlayDefinition`, as `vni`
+    /// does.
     Field,
-    /// Like `Field`, but a host's default in `/etc/cni/cnm.toml` applies even if the cluster already has the overlay.
-    /// Only `mtu` has this scope.
+    /// The scope of `mtu`. Hosts advertise the value in a field of `OverlayDefinition`, but a host that joins the
+    /// overlay prefers the default in its own `/etc/cni/cnm.toml`.
     FieldWithHostDefault,
-    /// Each host has its own value: the option depends on the host's interfaces, addresses, firewall or other
-    /// networks, or overlays do not have the option.
+    /// Each host of an overlay may use its own value, as for `underlay`, because the option depends on the host's
+    /// setup. Options that overlays do not support have this scope, too.
     Host,
-    /// No network can have the option.
+    /// cnm refuses the option for every network, so hosts never compare it.
     Unsupported,
 }
 
@@ -255,7 +262,7 @@ pub struct Options {
     pub keys: Map<String, Value>,
     /// The configuration keys for the chained plugins, by plugin name.
     pub other_plugins: BTreeMap<&'static str, Map<String, Value>>,
-    /// Whether other networks reach only published ports.
+    /// The option `isolate`: whether other networks reach this network's containers only through published ports.
     pub isolated: bool,
     pub default_route: bool,
     /// The metric of the default route.
@@ -300,7 +307,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                     .extend(to_plugin_key(*setting, value).map_err(context)?);
             }
             ReadByCnm => {
-                // Only validate the values here.
+                // These options set no key of a plugin. Parse them only to report invalid values.
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {
@@ -408,7 +415,7 @@ pub(crate) fn name_option(
     NetworkError::of_options(&names, error)
 }
 
-/// Parses a boolean like Go. An option without a value (`-o icc`) is `true`.
+/// Parses a boolean like Go's `strconv.ParseBool`. An option without a value (`-o icc`) is `true`.
 pub(super) fn flag(text: &str) -> Result<bool, Error> {
     match text {
         "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),

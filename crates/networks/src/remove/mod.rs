@@ -1,4 +1,7 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
+//!
+//! Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. The overlay's links
+//! stay until the last of them removes the overlay.
 
 pub mod prune;
 pub mod revert_to_reference;
@@ -84,8 +87,8 @@ pub enum OverlayRemoval {
     OnlyThisHost,
 }
 
-/// Removes an overlay that has no configuration file on this host. Releases this host's subnets, and reports the
-/// removal to the cluster.
+/// Removes an overlay that has no configuration file on this host. Releases the address ranges that this host has
+/// reserved in the overlay, and reports the removal to the cluster.
 ///
 /// # Errors
 /// If a container is still connected. That happens when the overlay's file is in a directory that cnm does not read.
@@ -103,7 +106,8 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemov
 /// Removes a network: its configuration file, links and address reservations. Returns a report of the attachments that
 /// were removed with it. The caller must hold the configuration lock.
 ///
-/// If another engine on this host uses the same overlay, the overlay's links stay.
+/// If Docker, podman or `cnm` has another configuration file for the same overlay on this host, the overlay's links
+/// stay.
 ///
 /// # Errors
 /// With [`IfInUse::Refuse`], if a container is connected.
@@ -144,15 +148,15 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     delete_file(network)?;
 
-    // If this process is killed here, the user can still finish the removal: `cnm prune` deletes the links, and `cnm
-    // network rm` releases an overlay's host subnets.
+    // The configuration file is deleted, but the links may still exist. If this process is killed here, `cnm prune`
+    // deletes the links, and another `cnm network rm` releases this host's address ranges in an overlay.
     let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
-    // Only an overlay that uses `overlay-agent` has a definition in the cluster. `forget` releases this host's subnets,
-    // and reports the removal to the other hosts.
+    // If the network is an overlay that uses `overlay-agent`, release this host's address ranges, and report the
+    // removal to the other hosts.
     if definitions::definition(network).is_some() {
         definitions::forget(runtime, name);
-        // podman may already have created a new overlay with the same name. Advertise that overlay to the cluster
-        // again.
+        // podman may already have created a new overlay with the same name. `forget` works by name, so it has withdrawn
+        // that overlay from the cluster, too. Advertise the new overlay again.
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
@@ -164,9 +168,10 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects the containers that `cnm` has connected to an overlay which Docker or podman also uses. If these
-/// containers stayed, they would be treated as stale when that engine removes the overlay. Does nothing unless `cnm`
-/// has created `network`.
+/// Disconnects `cnm`'s containers from an overlay that stays on this host because Docker or podman also has it. Does
+/// nothing unless `cnm` has created `network`.
+///
+/// Containers that stayed connected would be treated as stale when Docker or podman later removes the overlay.
 fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {

@@ -1,8 +1,11 @@
 //! Removes the stale state of deleted containers, for `cnm prune` and `cnm network rm`.
 //!
+//! An *attachment* is one container's connection to a network, for which the runtime normally saves a CNI result. Its
+//! *endpoint* is the container's interface in the kernel.
+//!
 //! Pruning first calls DEL for each attachment whose endpoint is gone, and then calls each plugin's GC. GC removes the
-//! state of every attachment that the request does not list as valid. So the request lists the saved attachments that
-//! are still in use, and also the endpoints that exist in the kernel without a saved result.
+//! state of every attachment that is not listed in `cni.dev/valid-attachments`. So that list has the saved attachments
+//! that are still in use, and also the endpoints without a saved result.
 //!
 //! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
 
@@ -118,7 +121,8 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
         return Ok(());
     }
 
-    // The resolver's sockets keep a namespace alive, so ask the resolver to close them.
+    // The DNS server `cnm-resolver` has sockets in the containers' namespaces, which keep the namespaces alive. Ask it
+    // to close the sockets of deleted containers.
     dns::close_deleted_sandboxes();
     // Poll, because the host gets no notification when the namespace of a macvlan container is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
@@ -132,7 +136,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
 /// Returns the networks that `cnm network create` has created and that no container uses.
 ///
 /// # Errors
-/// If configurations or results cannot be read.
+/// If the networks' configurations or the saved CNI results cannot be read.
 pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
     let attachments = runtime.attachments()?;
@@ -142,7 +146,8 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     used_networks.extend(connected.iter().map(|endpoint| &endpoint.network));
 
     let mut networks = store::networks(runtime)?;
-    // A network with `ingress` is never unused: this host publishes the ports of other hosts' containers.
+    // Keep a network with `ingress` (the routing mesh) even without local containers: this host publishes the ports of
+    // other hosts' containers.
     networks.retain(|network| {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
@@ -172,7 +177,7 @@ pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Resul
 /// Prunes all networks except `skipped`, also those whose configuration was deleted. Continues after a failure.
 ///
 /// # Errors
-/// If the links of the host or the results cannot be read.
+/// If the host's links or the saved CNI results cannot be read.
 pub fn prune_all(
     runtime: &Runtime,
     options: &PruneOptions,
@@ -186,8 +191,8 @@ pub fn prune_all(
     let saved = runtime.cache.read()?;
     runtime.warn_of_invalid_files(&saved.invalid_files);
     networks_with_state.extend(saved.attachments.into_iter().map(|attachment| attachment.network));
-    // Prune Multus's network last. Its DEL also removes the pod from other networks, whose reports would then differ
-    // from a dry run's reports.
+    // Prune Multus's network last, because its DEL also disconnects the pod from the networks to which Multus
+    // delegates. If it ran first, the reports of those networks would lack a pod that `--dry-run` lists.
     let multus_networks: BTreeSet<String> = saved.delegated.into_iter().map(|attachment| attachment.network).collect();
     for name in &multus_networks {
         networks_with_state.remove(name);
@@ -219,7 +224,8 @@ pub(crate) struct Pruner<'a> {
     options: &'a PruneOptions,
     /// The saved attachments of the network.
     attachments: Vec<Attachment>,
-    /// The network's endpoints in the kernel. A runtime may have saved their results where cnm does not look.
+    /// The container interfaces that the kernel shows in this network. They include containers whose runtime saves its
+    /// CNI results where cnm does not look.
     connected: Vec<Owner>,
     locator: Locator,
 }
@@ -255,7 +261,8 @@ impl<'a> Pruner<'a> {
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_invalid(&mut report);
         for attachment in self.unsaved_attachments() {
-            // Without a saved result, only the GC of cnm's driver can disconnect a container.
+            // cnm cannot call DEL for a container without a saved CNI result. `--all` can disconnect it only through
+            // GC, and only if the network's main plugin is one of cnm's.
             let is_removed = self.options.all
                 && !self.is_valid(&attachment)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
@@ -278,8 +285,8 @@ impl<'a> Pruner<'a> {
         }
 
         let mut valid_attachments = self.valid_attachments(&report.kept);
-        // While Docker starts or stops a container in an overlay, its address is reserved under a placeholder, a dummy
-        // container id. GC must not release these addresses.
+        // While Docker starts or stops a container in an overlay, the container's address is reserved under a dummy
+        // container id (a placeholder). List these ids as valid, so that GC keeps their addresses.
         if definitions::definition(network).is_some() || network.metadata.origin == Origin::Docker {
             valid_attachments.extend(
                 recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
@@ -297,15 +304,15 @@ impl<'a> Pruner<'a> {
         let mut notes = Vec::new();
         for plugin in &network.plugins {
             let plugin_name = &plugin.name;
-            // `disableGC` protects containers that the caller of GC does not know, whose state GC would remove. cnm's
-            // plugins need no such protection, because cnm finds all their containers in the kernel. So obey the key
-            // only for other projects' plugins.
+            // Obey `disableGC` only for other projects' plugins. The key exists because GC would disconnect running
+            // containers that its caller does not know. That cannot happen with cnm's plugins, because cnm finds all
+            // their containers in the kernel.
             if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
                 notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
                 continue;
             }
-            // Multus ignores the list of valid attachments, and calls the GC of the pod network with its own list. That
-            // list lacks the pods that were started before Multus was installed.
+            // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its
+            // own list, which lacks the pods that were started before Multus was installed.
             if plugin.kind() == PluginKind::Multus {
                 notes.push(format!("{plugin_name} has not cleaned up: its GC can disconnect running pods"));
                 continue;
@@ -328,8 +335,8 @@ impl<'a> Pruner<'a> {
         errors
     }
 
-    /// Prunes a network whose configuration was deleted: uses the configurations that are saved with the attachments,
-    /// and deletes the links that the network's endpoints shared.
+    /// Prunes a network whose configuration file was deleted. Calls DEL with the copy of the configuration in each
+    /// saved CNI result, and then deletes unused host links, such as the bridge.
     pub(crate) fn prune_without_configuration(&self, name: &str) -> Result<Report, Error> {
         let mut report = Report::new(name);
         report.note = Some("its configuration was deleted".into());
@@ -371,7 +378,8 @@ impl<'a> Pruner<'a> {
         detach(self.runtime, &resolved)
     }
 
-    /// Whether an attachment stays connected: `--keep` names it, or its endpoint exists and `--all` is not set.
+    /// Whether pruning must keep an attachment. An attachment that `--keep` names always stays. Without `--all`, an
+    /// attachment also stays if its container is still connected.
     fn is_valid(&self, attachment: &Attachment) -> bool {
         let Attachment { container_id, ifname, .. } = attachment;
         if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {

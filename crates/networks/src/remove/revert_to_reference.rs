@@ -1,4 +1,5 @@
-//! Hands running containers over to the successors: the plugins that replace cnm's, usually the reference plugins.
+//! Keeps running containers working when cnm's plugins are uninstalled. It hands the containers over to the
+//! *successors*: the plugins that replace cnm's, usually the CNI reference plugins.
 //!
 //! A successor's DEL cannot delete rules from cnm's nftables tables, so each container's rules are converted. The new
 //! `portmap` publishes the container's ports again. cnm adds the iptables masquerading rules that the new `bridge` or
@@ -39,7 +40,7 @@ use crate::store;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RevertReport {
-    /// The containers that no longer depend on cnm: the replacing plugins can disconnect and reconnect them.
+    /// The containers that work without cnm: the plugins that replace cnm's can disconnect and reconnect them.
     pub handed_over: Vec<Container>,
     /// The containers that still depend on cnm, and must be restarted.
     pub to_restart: Vec<Container>,
@@ -54,16 +55,17 @@ pub struct Container {
     pub container: String,
     /// The name of the network.
     pub network: String,
-    /// The reasons why the container still depends on cnm. Empty if it was handed over.
+    /// The reasons why the container still depends on cnm. Empty if it works without cnm.
     pub reasons: Vec<String>,
 }
 
-/// Hands the containers that cnm has connected over to the plugins that replace cnm's. Calling it again is safe.
+/// Converts the firewall rules of running containers, so that the plugins that replace cnm's (usually the reference
+/// plugins) can disconnect these containers. Calling it again is safe.
 ///
 /// If cnm's package is about to be removed, `removed_directory` is the package's plugin directory.
 ///
 /// # Errors
-/// If the containers cannot be listed. A container that cannot be handed over is no error, but is reported.
+/// If the containers cannot be listed. A failure to convert one container's rules only appears in the report.
 pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) -> Result<RevertReport, Error> {
     let attachments = runtime.attachments()?;
     let locator = Locator::default();
@@ -78,7 +80,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         } else {
             Ports::NoneOrElsewhere
         };
-        // Skip stopped containers, and containers that have neither a link nor a published port from cnm.
+        // Skip stopped containers. Also skip a container if another project's plugin has created its interface, and it
+        // has no published port in cnm's nftables tables.
         if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && ports == Ports::NoneOrElsewhere) {
             continue;
         }
@@ -106,7 +109,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             });
         }
     }
-    // The replacing plugins may have disconnected containers already. Their DEL leaves cnm's rules behind.
+    // Delete the firewall rules of containers that the reference plugins have already disconnected. Those plugins' DEL
+    // leaves cnm's rules behind.
     lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
 
     let mut networks_to_change = BTreeMap::new();
@@ -121,8 +125,8 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     Ok(RevertReport { handed_over, to_restart, networks_to_change })
 }
 
-/// Whether a container has published ports in cnm's nftables tables, from which the reference `portmap` cannot delete
-/// them.
+/// Whether cnm's nftables tables have rules for a container's published ports. The reference `portmap` cannot delete
+/// such rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ports {
     InCnmTables,
@@ -140,7 +144,7 @@ struct Successors<'a> {
     versions: BTreeMap<PathBuf, Vec<String>>,
 }
 
-/// Which binary runtimes will execute for a plugin name after the revert.
+/// Which binary runtimes will execute for a plugin name after cnm's plugins are uninstalled.
 #[derive(Clone, PartialEq)]
 enum Successor {
     /// Another project's plugin, at this path.
@@ -149,7 +153,7 @@ enum Successor {
     Own,
     /// No binary: cnm's plugin is removed with its package.
     Removed,
-    /// The plugin is in no known directory, so it is not cnm's.
+    /// No directory in cnm's plugin search path has this plugin. It is assumed to be another project's.
     Unknown,
 }
 
@@ -167,8 +171,8 @@ impl Successors<'_> {
         self.removed_directory.is_some() && matches!(network.metadata.origin, Origin::Podman | Origin::Docker)
     }
 
-    /// Returns the reasons why a network's configuration would not work for new containers after the revert. A cnm
-    /// plugin that stays installed is no such reason.
+    /// Returns the reasons why new containers could not use a network after cnm's plugins are uninstalled. Plugins of
+    /// cnm that stay installed keep working, and are not reported.
     fn find_network_dependencies(&mut self, network: &NetworkConfig) -> Vec<String> {
         if self.loses_driver(network) {
             return vec!["its driver is removed".into()];
@@ -199,8 +203,8 @@ impl Successors<'_> {
         reasons
     }
 
-    /// Converts an attachment's firewall rules to the form that the replacing plugins expect. Returns the reasons why
-    /// the container still depends on cnm.
+    /// Converts a container's firewall rules to the form that the reference plugins expect. Returns the reasons why the
+    /// container still depends on cnm.
     fn convert_attachment(
         &mut self,
         firewall: &mut HostFirewall,
@@ -285,8 +289,8 @@ impl Successors<'_> {
 /// Finds the binary that runtimes will execute for the plugin `name`. Searches the directories of `path` as if cnm's
 /// package had already been removed from `removed_directory`.
 fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> Successor {
-    // If cnm's package provides the plugin, ignore other projects' plugins in other directories: the runtime may search
-    // only the package's directory.
+    // If the plugin is removed with cnm's package, accept a replacement only in the package's plugin directory. The
+    // runtime might not search the other directories of `path`.
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
         let binary = directory.join(name);
@@ -294,7 +298,8 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
             Ok(false) if is_packaged && Some(directory) != removed_directory => {}
             Ok(false) => return Successor::Foreign(binary),
             Ok(true) if Some(directory) == removed_directory => {
-                // dpkg-divert keeps the replaced plugin under this name until the package is removed.
+                // If cnm's package has replaced another package's plugin, dpkg-divert has renamed that plugin to
+                // `NAME.distrib`. It gets its name back when cnm's package is removed.
                 let diverted = directory.join(format!("{name}.distrib"));
                 if fs::exists(&diverted).unwrap_or_default() {
                     return Successor::Foreign(diverted);
@@ -334,8 +339,8 @@ fn convert_masquerading(firewall: &mut HostFirewall, driver: &Plugin, attachment
     Ok(firewall.masquerade_by_iptables(&owner, &addresses)?)
 }
 
-/// Publishes an attachment's ports with the replacing `portmap` binary, and then deletes them from cnm's nftables
-/// tables.
+/// Publishes a container's ports again with `binary`, the `portmap` that replaces cnm's. Then deletes the ports from
+/// cnm's nftables tables.
 fn convert_ports(
     runtime: &Runtime,
     firewall: &mut HostFirewall,
@@ -354,7 +359,8 @@ fn convert_ports(
     Ok(firewall.delete_ports_in_nftables(&attachment.owner())?)
 }
 
-/// Calls ADD of `binary`, which replaces the chained `plugin`, so that it creates its own rules for the attachment.
+/// Calls ADD of another project's plugin `binary`, so that it creates its own firewall rules for a running container.
+/// `plugin` is its entry in the network's configuration.
 fn add_by_successor(
     runtime: &Runtime,
     network: &NetworkConfig,
@@ -367,8 +373,8 @@ fn add_by_successor(
     let network = NetworkConfig { version, ..network.clone() };
     let chain = PluginChain::new(runtime, &network, attachment)?;
     let added = chain.call_program(Command::Add, plugin, binary);
-    // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. The runtime's DEL may have run
-    // before the new rules existed.
+    // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. In the second case, the
+    // runtime's DEL may have run before this ADD, so nothing else would delete the new rules.
     if added.is_err() || !runtime.cache.contains(attachment) {
         let deleted = chain.call_program(Command::Del, plugin, binary);
         added.and(deleted)?;

@@ -25,8 +25,8 @@ use crate::remove::prune::{self, PruneOptions};
 use crate::remove::{IfInUse, remove_network};
 use crate::store;
 
-/// The directories with state that cnm creates when it needs them, and shares with runtimes and other plugins.
-/// `cnm install` records which of them did not exist before the installation.
+/// The state directories that cnm creates on demand, and that runtimes and other plugins use, too. `cnm install`
+/// records which of them did not exist before the installation.
 pub const STATE_DIRECTORIES: [&str; 6] = [
     "/etc/netns",
     "/var/lib/cni/networks",
@@ -106,8 +106,8 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether a container that another project's plugin has connected works without cnm: it uses none of cnm's plugins or
-/// networks, and has no published port in cnm's tables.
+/// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, and has no published port
+/// in cnm's nftables tables.
 fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let has_own_plugin = |network: NetworkConfig| {
@@ -188,7 +188,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
             runtime.warn(format!("{error}; the uninstallation continues, but stale state of {name} may remain"));
         }
-        // Delete the links explicitly, because GC keeps them for a network with `ingress`.
+        // Delete the network's host links explicitly. With the option `ingress` (the routing mesh), GC keeps them even
+        // if no container is left.
         lifecycle::delete_unused_links(&mut host, &name)?;
     }
 
@@ -201,8 +202,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 /// Deletes the WireGuard device of encrypted networks and its routing rules, which outlive `overlay-agent`.
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
-    // Find the tunnels' subnets in the rules that match the WireGuard device (`ENCRYPTED_UNDERLAY`) as input interface.
-    // `of_tunnels` then lists all rules that the agent creates for such a subnet.
+    // Work out which routing rules `overlay-agent` has created. They depend on the subnet inside the WireGuard tunnels,
+    // so first read that subnet from the rules whose input interface is the WireGuard device.
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

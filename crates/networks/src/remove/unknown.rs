@@ -1,4 +1,7 @@
-//! Finds unknown containers: the reference plugins have connected them, and cnm finds no saved result for them.
+//! Finds containers that the CNI reference plugins have connected, and for which cnm finds no saved CNI result.
+//!
+//! Only a veth on the host reveals such a container. `cnm prune` and `cnm network rm` look for that veth, so that they
+//! do not release the addresses of a running container.
 
 use cni::Error;
 use libcni::cache::Attachment;
@@ -9,8 +12,8 @@ use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Link, LinkName, Netns};
 
-/// Finds a container without a saved result that the reference plugin `bridge` or `ptp` has connected to the network.
-/// Returns the name of its veth on the host.
+/// Returns the name of a host veth that the reference plugin `bridge` or `ptp` has created in `network`, and that no
+/// saved CNI result mentions. It belongs to a container that cnm does not know.
 ///
 /// The veths of `known_attachments` are ignored, even if their saved results have been deleted meanwhile.
 ///
@@ -23,8 +26,8 @@ pub(super) fn find_veth(
 ) -> Result<Option<String>, Error> {
     let driver = network.main_plugin();
     let mut host = Linux::open(None)?;
-    // Select the veths that have a name of the reference plugins (`veth` and eight hexadecimal digits), and whose peer
-    // is in another namespace.
+    // Select the veths that are named as the reference plugins name them (`veth` and eight hexadecimal digits), and
+    // whose peer is in another namespace.
     let mut veths =
         host.select_links(&|link| lifecycle::is_reference_name(&link.name) && link.parent_netns.is_some())?;
     let is_recorded_in = |veth: &Link, attachments: &[Attachment]| {
