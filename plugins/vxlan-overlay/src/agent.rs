@@ -37,21 +37,25 @@ pub(crate) struct Check<'a> {
 
 /// The response of `overlay-agent` to the request to check a network.
 pub(crate) struct Response {
-    /// Whether the agent is from an earlier release that uses other nftables sets ([`upgrade::has_previous_layout`]).
+    /// Whether the agent is from an earlier release, which lists the allowed VXLAN senders in nftables sets that this
+    /// plugin's rules do not read.
     pub(crate) has_previous_layout: bool,
-    /// The address ranges (host subnets) that the agent has reserved for this host's containers. `None` if no subnet is
-    /// divided between the hosts, or if the agent has never run; the ranges are then derived from the tunnel address.
+    /// The address ranges (host subnets) that the agent has reserved for this host's containers.
     ///
-    /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets either.
+    /// `None` if no subnet is divided between the hosts. Also `None` if the agent has never run; the plugin then
+    /// derives this host's ranges from its tunnel address.
+    ///
+    /// COMPAT(0.1.0-beta): an agent of that release reserves no ranges, so the field is `None`.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
 impl Check<'_> {
-    /// Lets the agent check the network, and asks for the host subnets, before a container gets an address.
+    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the address ranges for
+    /// this host's containers.
     ///
-    /// ADD also works without the agent, if this host has its host subnets already: containers of this host reach each
-    /// other, and the other hosts learn about them when the agent is started. A Kubernetes pod is refused instead: it
-    /// would count as ready although service traffic from other nodes cannot reach it.
+    /// If the agent is stopped, ADD uses the ranges that this host already has. The new container then reaches only
+    /// local containers until the agent starts. For a Kubernetes pod, ADD fails instead: the pod would count as ready
+    /// although other nodes cannot reach it.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
         let response = send(context, &self.to_agent_request(request)?)
             .map_err(|error| error.to_string())
@@ -80,7 +84,7 @@ impl Check<'_> {
         Ok(Response { has_previous_layout, host_subnets: parse_host_subnets(&response)? })
     }
 
-    /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
+    /// Returns the subnets that are divided between the hosts, each with the prefix length of one host's range.
     fn divided(&self) -> &[(IpNet, u8)] {
         self.subnets.map_or(&[], |subnets| &subnets.divided)
     }
@@ -109,9 +113,10 @@ impl Check<'_> {
         }))
     }
 
-    /// Returns whether this host's tunnel address has changed while it had no container in the network. The host may
-    /// then have been offline, and another host may have taken over its host subnets. `saved` is the content of the
-    /// agent's state file for the network.
+    /// Returns whether this host has no container in the network, and its tunnel address differs from the address in
+    /// `saved`, the content of the agent's state file.
+    ///
+    /// Such a host may have been offline, and another host may have taken over its address ranges.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
@@ -119,17 +124,17 @@ impl Check<'_> {
             && matches!(context.host.link(&device), Ok(None))
     }
 
-    /// Reads the host subnets from the agent's state file, for use while the agent does not run. Returns `None` if the
-    /// host subnets are to be derived from this host's tunnel address instead.
+    /// Reads this host's reserved address ranges from the agent's state file, for use while the agent is stopped.
+    /// `None` tells the caller to derive the ranges from this host's tunnel address.
     ///
     /// # Errors
-    /// If this host has no host subnet yet, or another host may have it now.
+    /// If this host has not reserved a range yet, or another host may have taken the range over.
     fn read_saved(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // The configuration has fixed address ranges, so no host subnet is needed. Still read the agent's state
-            // file: it has the gateway's MAC address, which must not change because the other hosts know it.
+            // The configuration fixes this host's address ranges, so none has to be reserved. Still read the agent's
+            // state file for the gateway's MAC address, which must not change because the other hosts know it.
             return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
         }
 
@@ -151,8 +156,8 @@ impl Check<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // The agent saves this host's id in the file `id`. If that file is missing, no agent has ever reserved an
-        // address range for this host. Return `None`, so that the range is derived from the host's tunnel address.
+        // The agent saves this host's id in the state file `id`, so a missing file means that the agent has never run
+        // here. Return `None`, so that this host's address range is derived from its tunnel address.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -173,7 +178,7 @@ pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> 
     parse_tunnel_address(&content)
 }
 
-/// Returns the tunnel address in the agent's file of a network.
+/// Returns this host's tunnel address from `saved`, the content of the agent's state file for a network.
 fn parse_tunnel_address(saved: &str) -> Option<IpAddr> {
     let json = Json::parse(saved.as_bytes()).ok()?;
     let tunnel = Node::root(&json).object("tunnel").ok().flatten()?;
@@ -185,7 +190,10 @@ fn send(context: &Context<'_>, request: &AgentRequest) -> io::Result<String> {
     (context.overlay_agent)(&serde_json::to_string(request)?)
 }
 
-/// Reads the newest version of a file that the agent has saved. Returns its path and its content.
+/// Returns the path and the content of one of the agent's state files.
+///
+/// A copy in the fallback directory is newer, and takes precedence: the agent writes there when it cannot write to its
+/// normal directory.
 fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String)> {
     [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().find_map(|directory| {
         let path = Path::new(directory).join(name);
@@ -193,8 +201,8 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
     })
 }
 
-/// Parses the agent's state file for a network. `None` if it has no host subnets, or this host's reservation of them
-/// has expired.
+/// Returns this host's reserved address ranges from the agent's state file for a network. `None` if the file has no
+/// ranges, or the reservation has expired.
 fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);
@@ -204,7 +212,7 @@ fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     Ok(if is_valid { host_subnets } else { None })
 }
 
-/// Parses the host subnets in a response of the agent, or in the file that it has saved.
+/// Parses this host's reserved address ranges and gateways from the agent's response or state file.
 fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error> {
     let Some(host) = response.object("hostParts")? else { return Ok(None) };
     Ok(Some(HostSubnets {
@@ -215,7 +223,8 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
     }))
 }
 
-/// Reports that the agent does not answer: as an error to `cnm status`, or as a warning of ADD in the runtime's log.
+/// Reports that the agent does not answer. `cnm status` gets an error. ADD only prints a warning to stderr, for the
+/// runtime's log.
 fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {
@@ -233,7 +242,8 @@ fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) 
     }
 }
 
-/// Adds the commands that set up a cluster to an error about the missing agent, if the agent is not configured.
+/// Extends `error` with the advice to run `cnm cluster init` or `cnm cluster join`, if `overlay-agent` has no
+/// configuration file.
 ///
 /// The commands go into `msg`, because container engines do not show `details`. A Kubernetes pod network gets no such
 /// advice: `cnm-kubernetes` configures its agent.

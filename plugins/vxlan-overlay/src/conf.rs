@@ -37,8 +37,11 @@ pub struct Overlay {
     pub(crate) underlay: Option<String>,
     /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces from which the firewall accepts VXLAN packets until the control plane has listed the other hosts.
-    /// With a current `overlay-agent` this is empty, or the WireGuard device if the network is encrypted.
+    /// The interfaces on which the firewall accepts VXLAN packets until the control plane has provided the other hosts'
+    /// addresses.
+    ///
+    /// Empty for an unencrypted network with an up-to-date `overlay-agent`. An encrypted network has the WireGuard
+    /// device here.
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.
@@ -56,16 +59,17 @@ pub struct Overlay {
     pub(crate) pod_network: bool,
     /// `runtimeConfig.ipv4Only`: the container has switched IPv6 off.
     pub(crate) ipv4_only: bool,
-    /// `runtimeConfig.skipIpForward`: the plugin does not set `net.ipv4.ip_forward`. cnm passes this flag when a host
-    /// joins an overlay without a container, which may happen before Docker starts. Docker sets the policy of the
-    /// FORWARD chain to DROP only if the sysctl is still 0, so setting it first would disable that protection.
+    /// `runtimeConfig.skipIpForward`: the plugin does not set `net.ipv4.ip_forward`.
+    ///
+    /// cnm passes this flag when it sets up an overlay without a container, which may happen before Docker starts. If
+    /// Docker found forwarding already enabled, it would not set the FORWARD chain's policy to DROP.
     pub(crate) skip_ip_forward: bool,
 }
 
-/// Checks that the rest of the configuration allows `ingress`.
+/// Checks that no other key conflicts with `ingress`, which publishes the containers' ports on every host.
 fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Option<&Subnets>) -> Result<(), Error> {
-    // The routing mesh needs a separate address range for each host. With an IPAM plugin other than host-local,
-    // `subnets` is `None`; assume that this plugin divides the subnet itself.
+    // The routing mesh needs a separate address range for each host. That can be checked only for host-local. Any other
+    // IPAM plugin (`subnets` is `None`) is trusted to give each host its own range.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
@@ -93,7 +97,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
 }
 
 impl Overlay {
-    /// Parses the configuration, and completes it with this host's underlay and host subnets.
+    /// Parses the configuration, and determines this host's underlay and the address ranges for its containers.
     pub(crate) fn of_request(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let vni = parse_vni(&conf)?;
@@ -153,10 +157,9 @@ impl Overlay {
         })
     }
 
-    /// Returns the configuration for DEL and GC, which need the names of the devices, and whether there is a control
-    /// plane.
+    /// Parses only what DEL and GC need, such as the devices' names and the kind of control plane.
     ///
-    /// A missing underlay or an invalid key must not prevent the cleanup.
+    /// The other fields get dummy values, so that a missing underlay or an invalid key cannot prevent the cleanup.
     fn for_removal(request: &Request, vni: u32, bridge: Bridge) -> Self {
         let local = Ipv4Addr::UNSPECIFIED.into();
         let vxlan = Vxlan { vni, port: DEFAULT_PORT, local, group: None, underlay: 0, learning: true };
@@ -186,8 +189,9 @@ impl Overlay {
 
     /// Returns whether each host has its own gateway address.
     ///
-    /// Otherwise all hosts share one address (anycast gateway). A container then keeps its gateway when it moves, but a
-    /// host cannot reach remote containers, because they would reply to their own host.
+    /// Otherwise all hosts share one address (anycast gateway), so a container keeps its gateway when it moves to
+    /// another host. The drawback is that a host cannot reach containers on other hosts: their replies to the shared
+    /// address go to the host on which they run.
     pub(crate) fn has_own_gateway(&self) -> bool {
         self.peers.control_plane().is_some() || self.subnets.is_some()
     }
@@ -243,8 +247,8 @@ impl Tunnel {
         Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
     }
 
-    /// Asks `overlay-agent` to compare the network's settings with the other hosts' settings, and to return this host's
-    /// host subnets. Returns `None` if the network does not use the agent.
+    /// Asks `overlay-agent` to compare the network's settings with the other hosts' settings, and to return the address
+    /// ranges for this host's containers. `None` if the network does not use the agent.
     fn ask_agent(
         &self,
         request: &Request,
@@ -276,7 +280,8 @@ impl Tunnel {
         // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
         let has_old_agent = response.is_some_and(|response| response.has_previous_layout);
         match self.peers.control_plane() {
-            // With encryption, matching the WireGuard device is faster than looking up the route to the sender.
+            // Encrypted VXLAN packets always arrive on the WireGuard device. The firewall can check that interface
+            // faster than it can look up the route back to each packet's sender.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
                 Err(conf.missing("underlay", "expected the interface by which packets of the other hosts arrive"))
@@ -295,8 +300,8 @@ fn parse_vni(conf: &Node<'_>) -> Result<u32, Error> {
 /// Parses the keys that an overlay shares with the plugin `bridge`.
 fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Bridge, Error> {
     let bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
-    // COMPAT(0.1.0-beta): hairpin mode is the default only for ADD. CHECK must not require it, because containers
-    // that 0.1.0-alpha or 0.1.0-beta attached may lack it.
+    // COMPAT(0.1.0-beta): that version and 0.1.0-alpha may have connected containers without hairpin mode. So a missing
+    // `hairpinMode` means true only for ADD, and CHECK still accepts those containers.
     if request.command == Command::Add && request.conf().optional_flag("hairpinMode")?.is_none() {
         return Ok(bridge.with_hairpin());
     }
@@ -319,9 +324,10 @@ fn runtime_flag(request: &Request, key: &str) -> Result<bool, Error> {
     request.runtime_config()?.map_or(Ok(false), |node| node.flag(key))
 }
 
-/// Returns the preferred tunnel address of a network that uses `overlay-agent`. If the VXLAN device exists, that is the
-/// device's address, so that running containers stay connected. Otherwise the agent chooses, unless the configuration
-/// names an underlay.
+/// Returns the preferred local address for the VXLAN device of a network that uses `overlay-agent`:
+/// - If the device exists: its current address, so that running containers stay connected.
+/// - Otherwise, if the configuration sets neither `underlay` nor `local`: the address that the agent chooses.
+/// - Otherwise: `None`.
 fn preferred_address(context: &Context<'_>, vni: u32, conf: &UnderlayConf) -> Result<Option<IpAddr>, Error> {
     let device = context.host.link(&LinkName::Name(format!("vx{vni}"))).map_err(kernel_error)?;
     Ok(match device.map(|device| device.kind) {

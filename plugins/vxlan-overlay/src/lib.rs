@@ -24,7 +24,7 @@ use model::{
     LinkLifetime, LinkSpec, Mac, Need, Network, Owner, PortFlags, Resource, SharedResource, Vxlan, VxlanSenders,
 };
 
-/// The keys that `bridge` does not have.
+/// The configuration keys that `vxlan-overlay` has in addition to the keys of the plugin `bridge`.
 const OWN_KEYS: [&str; 13] = [
     "ipam.hostPrefix",
     "vni",
@@ -123,8 +123,9 @@ the VXLAN device are deleted with the last container.";
         };
         network.resources.extend([SharedResource::Link(vxlan), SharedResource::Port { link: name.clone(), flags }]);
 
-        // A control plane reads this host's containers from the bridge's static entries, and writes the entries for
-        // other hosts itself. Without a control plane, the entries for other hosts come from the configuration.
+        // A control plane (`overlay-agent` or EVPN) finds local containers in the bridge's static FDB and neighbour
+        // entries, and adds the entries for remote containers. Without a control plane, this plugin adds the remote
+        // entries from its configuration.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
@@ -207,10 +208,10 @@ the VXLAN device are deleted with the last container.";
 }
 
 impl Overlay {
-    /// Describes the bridge's and the container's resources for a lease. With `ipv4Only`, the container gets no IPv6
-    /// addresses and routes.
+    /// Returns the addresses, routes and rules that the host and the container need for `lease`, the IPAM plugin's
+    /// result. With `ipv4Only`, the container gets no IPv6 addresses and routes.
     ///
-    /// The host gets its IPv6 gateway also for a container without IPv6: all hosts must have the same subnets.
+    /// The bridge gets its IPv6 gateway address even then, because the bridges of all hosts must have the same subnets.
     fn join_bridge(&self, owner: &Owner, sandbox: &str, mut lease: AddResult) -> Result<Join, Error> {
         if !self.ipv4_only {
             return self.bridge.join(owner, sandbox, lease);

@@ -11,28 +11,30 @@ use model::{ControlPlane, FdbEntry, Flood, Mac, Neighbour};
 /// How this host finds out on which other host a container is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Peers {
-    /// Sends frames to unknown MAC addresses to each of these hosts, and learns from the answers (head-end
-    /// replication).
+    /// A frame with an unknown destination MAC is copied to each of these hosts (head-end replication). The kernel
+    /// learns from the replies which host has that MAC.
     Flood(Vec<IpAddr>),
-    /// Sends frames to unknown MAC addresses to this multicast group, and learns from the answers.
+    /// A frame with an unknown destination MAC is sent to this multicast group. The kernel learns from the replies
+    /// which host has that MAC.
     Group(IpAddr),
-    /// All containers are listed. Nothing is flooded or learned, and the bridge answers ARP and neighbour discovery
-    /// itself.
+    /// The configuration lists all containers. Nothing is flooded or learned, and the bridge answers ARP and neighbour
+    /// discovery itself.
     Static {
         /// The MAC addresses of the containers, and the addresses of their hosts (VTEP).
         fdb: Vec<(Mac, IpAddr)>,
         /// The IP and MAC addresses of the containers.
         neighbours: Vec<Neighbour>,
     },
-    /// A daemon writes the entries for containers on other hosts. The bridge answers ARP and neighbour discovery for
-    /// them itself; broadcasts and multicasts are sent to all hosts.
+    /// A daemon writes the FDB and neighbour entries for containers on other hosts. The bridge answers ARP and
+    /// neighbour discovery from these entries. Other broadcasts and multicasts go to all hosts.
     ControlPlane(ControlPlane),
 }
 
 impl Peers {
-    /// Parses `controlPlane`, `peers`, `group`, `fdb` and `neighbours`. Only one of them is allowed, but `fdb` and
-    /// `neighbours` belong together, and an empty list of peers is ignored. If all are missing, `overlay-agent` is the
-    /// control plane.
+    /// Parses how the hosts find each other. The configuration may set one of `controlPlane`, `peers`, `group`, or
+    /// `fdb` with `neighbours`. The default is the control plane `overlay-agent`.
+    ///
+    /// An empty `peers` list does not conflict with the other keys.
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
         let conf = request.conf();
         let control_plane = parse_control_plane(&conf)?;
@@ -68,7 +70,8 @@ impl Peers {
         }
     }
 
-    /// Returns the addresses of all hosts, or the multicast group.
+    /// Returns the addresses of the hosts that the configuration lists, or the multicast group. Empty with a control
+    /// plane.
     pub(crate) fn hosts(&self) -> Vec<IpAddr> {
         match self {
             Self::Flood(hosts) => hosts.clone(),
@@ -102,7 +105,8 @@ impl Peers {
         if let Self::ControlPlane(daemon) = self { Some(*daemon) } else { None }
     }
 
-    /// Removes this host from the list, so that all hosts can have the same configuration.
+    /// Removes this host and its containers from the configured peers. The configuration may list them, because all
+    /// hosts can share one file.
     ///
     /// `is_local` says whether an address belongs to this host.
     pub(crate) fn remove_this_host(&mut self, is_local: impl Fn(IpAddr) -> bool) {
@@ -119,8 +123,8 @@ impl Peers {
 
     /// Returns the forwarding entries for the VXLAN device.
     ///
-    /// Each listed container needs two entries. The bridge's entry sends the container's frames to the VXLAN port. The
-    /// VXLAN device's entry names the host.
+    /// Each container in the configuration key `fdb` needs two entries. The bridge's entry forwards frames for the
+    /// container to the VXLAN device. The VXLAN device's entry has the address of the container's host.
     pub(crate) fn fdb(&self) -> Vec<FdbEntry> {
         match self {
             Self::Flood(hosts) => hosts.iter().map(|host| FdbEntry::flood_to(*host)).collect(),

@@ -14,7 +14,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     let links = context.host.links().map_err(kernel_error)?;
     let on_port = |link: &&Link| matches!(link.kind, LinkKind::Vxlan(other) if other.port == port);
     let devices: Vec<&Link> = links.iter().filter(on_port).collect();
-    // If the overlay's own device is up, it already has the port.
+    // If the overlay's own VXLAN device is up, it has bound the UDP port, so there is no conflict.
     if devices.iter().any(|device| device.up && device.name == format!("vx{vni}")) {
         return Ok(());
     }
@@ -37,15 +37,15 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
         }
     }
 
-    // Only `cnm status` looks for other programs' sockets. The socket of a deleted VXLAN device lingers for a moment,
-    // and would make a runtime report its node as not ready.
+    // Look for another program's socket on the port only for `cnm status`, not for a runtime's STATUS. The socket of a
+    // deleted VXLAN device lingers for a moment, and this false alarm would mark the runtime's node as not ready.
     if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
         return refuse("another program".into(), &format!("stop it (`ss -lunp sport = :{port}` names it)"));
     }
     Ok(())
 }
 
-/// Returns whether the host has a UDP socket with the port of a VXLAN device.
+/// Returns whether any UDP socket on the host is bound to `vxlan.port`.
 fn is_bound(context: &Context<'_>, vxlan: &Vxlan) -> bool {
     let table = if vxlan.local.is_ipv4() { "/proc/net/udp" } else { "/proc/net/udp6" };
     let sockets = (context.read_file)(Path::new(table)).unwrap_or_default();

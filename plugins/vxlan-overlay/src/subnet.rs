@@ -31,28 +31,29 @@ pub(crate) struct HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The ranges from which this host assigns addresses: its host subnets, or the configured ranges. In a network
-    /// without a control plane, a subnet that is not divided between the hosts has no entry here.
+    /// The address ranges from which this host assigns container addresses. A range that the configuration fixes is
+    /// listed only if the network has a control plane.
     pub(crate) host: Vec<IpNet>,
-    /// The subnets that are divided between the hosts, with the prefix length of the host subnets.
+    /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
-    /// The value of `ipam` for host-local.
+    /// The `ipam` object that host-local receives, limited to this host's address ranges.
     pub(crate) ipam: Json,
 }
 
-/// How the subnets of a network are divided.
+/// The inputs for dividing an overlay's subnets into a separate address range for each host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Division<'a> {
     /// Tunnel address of this host.
     pub(crate) local: IpAddr,
-    /// Tunnel addresses of the other hosts, as far as the configuration has them.
+    /// The tunnel addresses of the other hosts that the configuration lists.
     pub(crate) peers: &'a [IpAddr],
     /// Whether a subnet is divided between the hosts even if its range does not set the key `hostPrefix`. This is true
     /// for networks with a control plane (`overlay-agent` or EVPN).
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// Whether this is a Kubernetes pod network, in which `rangeStart` and `rangeEnd` may span the node's `podCIDR`.
+    /// Whether this is a Kubernetes pod network. There, `rangeStart` and `rangeEnd` may be the first and the last
+    /// usable address of the node's `podCIDR`.
     pub(crate) pod_network: bool,
     /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
     /// address.
@@ -60,8 +61,8 @@ pub(crate) struct Division<'a> {
 }
 
 impl Division<'_> {
-    /// Divides the subnets in the configuration of host-local. `None` if nothing is to be divided, or another IPAM
-    /// plugin assigns the addresses.
+    /// Limits each subnet in host-local's configuration to this host's address ranges. Returns `None` if the
+    /// configuration needs no change, or the IPAM plugin is not host-local.
     pub(crate) fn apply(&self, request: &Request) -> Result<Option<Subnets>, Error> {
         let Some(ipam) = request.ipam()? else { return Ok(None) };
         if !matches!(ipam.text("type")?, Some("host-local" | "host-local-ipam")) {
@@ -93,9 +94,8 @@ impl Division<'_> {
     /// Converts a configured range into the host-local ranges from which this host assigns addresses, and records their
     /// subnets in `subnets`.
     ///
-    /// Each returned range has the whole network as its `subnet`; only `rangeStart` and `rangeEnd` limit it to the host
-    /// subnet. So a container can request an address in another host's host subnet, and keep its address when it moves
-    /// to this host.
+    /// Each returned range keeps the overlay's whole `subnet`, and is limited only by `rangeStart` and `rangeEnd`. So a
+    /// container that moves here from another host can still request its old address.
     fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
@@ -104,9 +104,11 @@ impl Division<'_> {
         let gateway = range.ip("gateway")?;
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
-        // Do not divide the subnet if the configuration fixes this host's range, or if no division is requested.
+        // Use the range as configured if it has `rangeStart` or `rangeEnd`. Do the same if neither `hostPrefix` nor a
+        // control plane asks for dividing the subnet between the hosts.
         if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
-            // With a control plane, each host needs its own gateway address, so the default is `rangeStart`.
+            // With a control plane, each host needs its own gateway address. `rangeStart` differs between the hosts, so
+            // use it as the gateway unless `gateway` is set.
             let host_gateway = if self.by_default && self.is_gateway { start } else { None };
             if self.by_default {
                 // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.
@@ -172,10 +174,11 @@ impl Division<'_> {
     }
 }
 
-/// Returns the prefix length of the host subnets: `prefix`, or the default.
+/// Returns the prefix length of the range that each host gets in `subnet`: `prefix`, or a default for the subnet's
+/// size.
 ///
 /// # Errors
-/// If the host subnets would not be smaller than the subnet, or too small for containers.
+/// If such a range would not be smaller than `subnet`, or would have fewer than four addresses.
 fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Result<u8, Error> {
     let prefix = prefix.unwrap_or_else(|| default_host_prefix(subnet));
     let bits = subnet.max_prefix_len();
@@ -188,7 +191,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     Ok(prefix)
 }
 
-/// What to do if two hosts have the same host subnet.
+/// The advice for the error that two hosts derive the same address range from their tunnel addresses.
 const OVERLAP_ADVICE: &str = "the part's number is the last bits of the tunnel address; use a larger subnet or hostPrefix, or \
                               set rangeStart and rangeEnd on one of the hosts";
 
@@ -201,15 +204,19 @@ fn subnets_of_range(first: IpAddr, last: IpAddr) -> Vec<IpNet> {
     }
 }
 
-/// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one. For the usable addresses
-/// of a /64, [`subnets_of_range`] would return 126 subnets, which all hosts would have to exchange.
+/// Returns the subnet whose usable addresses are exactly `first` to `last`, if there is one.
+///
+/// The agent can then advertise the range as one subnet. [`subnets_of_range`] would split the usable addresses of a /64
+/// into 64 CIDR blocks.
 fn subnet_with_addresses(first: IpAddr, last: IpAddr) -> Option<IpNet> {
     let mut subnets = (0..=128).map_while(|prefix| IpNet::new(first, prefix).ok()).map(|subnet| subnet.trunc());
     subnets.find(|subnet| first_address(*subnet) == Some(first) && last_address(*subnet) == last)
 }
 
-/// Returns the address ranges (first, last) of a host subnet without the addresses in `used`. Containers on other hosts
-/// have these addresses, because they have moved or because their host had the same host subnet.
+/// Splits `host_subnet` into ranges (first, last) that leave out the addresses in `used`.
+///
+/// `used` has the addresses of containers on other hosts. Such a container has moved away from this host, or its host
+/// once assigned addresses from the same range.
 fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut used: Vec<IpAddr> = used.iter().copied().filter(|address| host_subnet.contains(address)).collect();
     used.sort_unstable();

@@ -23,11 +23,13 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
-    /// The primary name of the interface in the key `underlay`. The key itself may hold an alternative name.
+    /// The primary name of the interface that the configuration key `underlay` selects, even if the key has an
+    /// `altname`.
     pub(crate) named_device: Option<String>,
     /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces by which packets of the other hosts arrive. Empty if they are unknown or not needed.
+    /// The interfaces on which VXLAN packets from other hosts arrive. May be empty if `local` is an address of `lo` or
+    /// of a dummy device.
     pub(crate) interfaces: Vec<String>,
     /// Index of the interface that sends the packets, or 0 if the routing table decides.
     pub(crate) device: u32,
@@ -41,7 +43,7 @@ pub(crate) struct Underlay {
 /// The keys `underlay` and `local` of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnderlayConf {
-    /// The interface in `underlay`. `None` if `underlay` is an address or missing.
+    /// The interface that the configuration key `underlay` names, or the WireGuard device of an encrypted network.
     pub(crate) device: Option<String>,
     local: Option<IpAddr>,
     /// Whether the interface is the WireGuard device of `overlay-agent`.
@@ -105,11 +107,12 @@ impl UnderlayConf {
         }
     }
 
-    /// Finds the address, the interface and the MTU on this host. Removes this host from `peers`.
+    /// Finds this host's source address, interface and MTU for VXLAN packets. Removes this host from `peers`.
     ///
     /// `preferred` is the existing VXLAN device's address, or the address that `overlay-agent` has chosen. It becomes
-    /// the tunnel address if the configuration specifies none, and if the host has it (on the configured interface, if
-    /// any).
+    /// the source address if both conditions hold:
+    /// - The configuration sets no address.
+    /// - The host has the address. If the configuration names an interface, that interface must have it.
     pub(crate) fn resolve(
         &self,
         request: &Request,
@@ -127,7 +130,8 @@ impl UnderlayConf {
             let text = format!("peers: {peer} and the local address {local} have different address families");
             return Err(Error::config(text).with_details("use IPv4 addresses for all hosts, or IPv6 addresses for all"));
         }
-        // Do not bind the VXLAN device to lo or a dummy device, which may have the address: they send nothing.
+        // `underlay` may name lo or a dummy device that holds the tunnel address. Do not bind the VXLAN device to such
+        // an interface, because it cannot send packets to other hosts.
         let bound = device.filter(reaches_other_hosts);
         if peers.group().is_some() && bound.is_none() {
             return Err(request
@@ -141,7 +145,8 @@ impl UnderlayConf {
         let path_mtu = path_mtu(request, host, &routes)?;
         let local_device = Some(local_device).filter(reaches_other_hosts);
 
-        // Find the interfaces that lead to the other hosts. If no route to a peer gives an MTU, their MTU is used.
+        // Find the interfaces that lead to the other hosts. The MTU of these interfaces is the fallback if `path_mtu`
+        // is unknown.
         let interfaces = match bound.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
             None if path_mtu.is_none() => uplinks(host)?,
@@ -202,8 +207,8 @@ impl UnderlayConf {
         self.local_address(command, host, device, family)
     }
 
-    /// Returns the local address, and the interface that has it. `family` is the address family of the peers, if there
-    /// are any.
+    /// Returns the configured tunnel address, or else the first address of `device` in `family`. Also returns the
+    /// interface that has the address.
     fn local_address(
         &self,
         command: Command,
@@ -247,8 +252,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         return Err(Error::config(msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
-    // Mention the kernel feature although the check above has passed: that check also passes on hosts whose kernel
-    // modules cannot be listed.
+    // Name WireGuard support as a possible cause, although `has_feature` has returned true. It also returns true on
+    // hosts whose kernel modules cannot be listed.
     let msg = format!(
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard
@@ -258,8 +263,11 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
     Err(advise_cluster_setup(request, context, error))
 }
 
-/// Returns the local address if the configuration names neither an interface nor an address: this host's address in the
-/// list of peers, or the first address of the interface with the default route. Also returns the interface that has it.
+/// Chooses the tunnel address if the configuration sets neither `underlay` nor `local`. Also returns the interface that
+/// has the address.
+///
+/// If the configuration lists peers, the result is the peer address that belongs to this host. Otherwise it is the
+/// first address of the default route's interface.
 fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(IpAddr, Link), Error> {
     let hosts = peers.hosts();
     for peer in hosts.iter().filter(|peer| !peer.is_multicast()) {
@@ -287,7 +295,7 @@ fn uplinks(host: &dyn Host) -> Result<Vec<Link>, Error> {
     links.filter_map(Result::transpose).collect()
 }
 
-/// Returns the interface that has an address; `None` if it is not an address of this host.
+/// Returns the interface that has `address`, or `None` if no interface of this host has it.
 fn device_with_address(host: &dyn Host, address: IpAddr) -> Result<Option<Link>, Error> {
     match host.route_to(address).map_err(kernel_error)? {
         Some(route) if route.local => {
@@ -370,11 +378,12 @@ fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
 }
 
-/// Returns the subnets that are reached through the interface `vpn`: the subnet of the tunnel address `local`, and the
-/// destinations of the VPN's routes. A route counts if it leads to a single address, or if its destination contains
-/// `local`.
+/// Returns the subnets that get an `unreachable` route, so that their packets do not leak while the interface `vpn` is
+/// down:
+/// - the subnet of the tunnel address `local`;
+/// - for ADD, also the destination of each route through `vpn` that is a single address or contains `local`.
 ///
-/// Only ADD includes the routes. CHECK must not, because the VPN may have gained routes since ADD.
+/// CHECK ignores the VPN's routes. It would otherwise fail for each route that the VPN has gained since ADD.
 fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> Result<BTreeSet<IpNet>, Error> {
     let addresses = host.addresses(vpn.index).map_err(kernel_error)?;
     let mut subnets: BTreeSet<IpNet> = addresses.iter().filter(|net| net.addr() == local).map(IpNet::trunc).collect();
@@ -397,7 +406,8 @@ fn reaches_other_hosts(link: &Link) -> bool {
     link.kind != LinkKind::Dummy && link.name != "lo"
 }
 
-/// The code with which CHECK reports a difference. `lifecycle` uses the same code.
+/// The CNI error code with which CHECK reports that the host's state does not match the configuration. The crate
+/// `lifecycle` uses the same code.
 const CHECK_FAILED: Code = Code::Other(100);
 
 /// Returns the error code for a missing interface or address. ADD gets "try again", because either can appear later.

@@ -4,15 +4,16 @@ use cni::json::Node;
 use ipnet::IpNet;
 use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_host_subnet};
 
-/// Returns whether a response comes from an older agent, such as 0.1.0-beta, that writes the allowed VXLAN senders to
-/// the nftables sets of a previous layout.
+/// Returns whether a response comes from an older agent, such as 0.1.0-beta. Such an agent lists the allowed VXLAN
+/// senders in nftables sets that this plugin's rules do not read.
 pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
-/// Returns whether this host already uses the address ranges (host subnets) that are derived from its tunnel address,
-/// judging by the bridge's addresses. 0.1.0-beta uses these ranges without reserving them through `overlay-agent`, and
-/// the other hosts treat them as taken.
+/// Returns whether the overlay's bridge has an address in each range that 0.1.0-beta would have chosen for this host.
+///
+/// That version derives a host's address ranges from its tunnel address, and does not reserve them through
+/// `overlay-agent`. This host can keep using them, because the other hosts treat them as taken.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));
