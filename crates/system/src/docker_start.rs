@@ -1,4 +1,5 @@
-//! Detects that Docker is still starting, so that cnm does not enable IPv6 forwarding before Docker does.
+//! Detects that Docker is still starting. Until Docker runs, cnm must neither enable IPv6 forwarding nor wait for
+//! Docker's API.
 
 use std::fs;
 
@@ -13,11 +14,14 @@ use crate::programs::systemctl;
 #[must_use]
 pub fn must_delay_ipv6_forwarding() -> bool {
     let is_off = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding").is_ok_and(|value| value.trim() == "0");
-    if !is_off || !has_systemd() {
-        return false;
-    }
+    is_off && is_docker_starting()
+}
 
-    systemctl(&["show", "--property=ActiveState,Job", "docker.service"]).is_ok_and(|output| is_starting(&output))
+/// Whether systemd is starting `docker.service`. Unlike a request to `docker.sock`, this question cannot start Docker.
+#[must_use]
+pub fn is_docker_starting() -> bool {
+    has_systemd()
+        && systemctl(&["show", "--property=ActiveState,Job", "docker.service"]).is_ok_and(|output| is_starting(&output))
 }
 
 /// Whether the output of `systemctl show` describes a unit that is starting.

@@ -180,27 +180,6 @@ pub fn lock_endpoint(owner: &Owner) -> Result<File, KernelError> {
     open_and_lock(HOST_LOCK, Lock::Byte(byte_offset(network_group(&owner.host_link()).into()), LockMode::Exclusive))
 }
 
-/// Makes [`is_docker_starting`] return true until the returned file is closed. Returns `None` if that fails, or if
-/// another process already does so.
-#[must_use]
-pub fn mark_docker_starting() -> Option<File> {
-    let file = open(NETWORK_LOCKS).ok()?;
-    docker_start_lock(LockMode::Exclusive).try_take(&file).ok()?;
-    Some(file)
-}
-
-/// Whether a process of Docker's driver is waiting for dockerd to finish its start.
-#[must_use]
-pub fn is_docker_starting() -> bool {
-    open(NETWORK_LOCKS).is_ok_and(|file| docker_start_lock(LockMode::Shared).try_take(&file).is_err())
-}
-
-/// Returns the byte-range lock in [`NETWORK_LOCKS`] that is held while dockerd starts.
-fn docker_start_lock(mode: LockMode) -> Lock {
-    // No network's name has a slash.
-    Lock::Byte(byte_offset(network_group("/dockerd").into()), mode)
-}
-
 /// Takes an exclusive flock(2) on a file. It is released when the file is closed.
 ///
 /// # Errors

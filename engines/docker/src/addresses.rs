@@ -86,9 +86,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // After a crash, dockerd deletes its old containers' network namespaces without calling the driver. The clean-up in
     // `Plugin.Activate` runs too early to notice all of them. Disconnect the remaining old endpoints here, so that the
     // restarted containers get their addresses back.
-    if system::lock::is_docker_starting()
-        && let Err(error) = disconnect_ended(runtime, &network)
-    {
+    if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect the stale endpoints of network {}: {error}", network.name);
     }
     let (identity, request_kind) = requester::identify(&network, request)?;

@@ -182,11 +182,6 @@ pub(crate) fn is_unlocked(id: &str, timeout: Duration) -> bool {
         .is_ok()
 }
 
-/// Waits until Docker's API responds, or until dockerd exits.
-pub(crate) fn wait_until_started() {
-    let _any_response = network("none", LONG_TIMEOUT);
-}
-
 fn get<T: DeserializeOwned>(path: &str, timeout: Duration) -> Result<Option<T>, Error> {
     let document = http::get(SOCKET, path, timeout).map_err(|error| {
         Error::new(Code::TryAgain, format!("Docker does not answer at {SOCKET}: {error}"))

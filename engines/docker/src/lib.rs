@@ -67,10 +67,6 @@ fn serve() -> Result<(), Error> {
     // process, and the driver survives to roll back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
-    // A starting dockerd calls `Plugin.Activate`, then restarts containers, and only then serves its API. Hold a file
-    // lock (`start_mark`) until the API responds. The driver processes for the restarting containers see the lock, and
-    // do not wait for the API.
-    let start_mark = if call == "Plugin.Activate" { system::lock::mark_docker_starting() } else { None };
     let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
     if let Err(error) = &answer {
         eprintln!("{call}: {error}");
@@ -80,11 +76,7 @@ fn serve() -> Result<(), Error> {
     // Docker reads `Err` from network drivers, and `Error` from IPAM drivers.
     let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
     http::write_answer(&connection, &answer).map_err(failed)?;
-    let finished = if is_done { finish(&runtime, &call, &request) } else { Ok(()) };
-    if start_mark.is_some() {
-        api::wait_until_started();
-    }
-    finished
+    if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
 }
 
 /// Adds the advice to set up a cluster to an error of `docker network create`, if this host is not in a cluster.

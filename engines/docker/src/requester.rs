@@ -48,7 +48,7 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
     let mut holders = host_local::earlier_holders(&network.name)?;
     holders.retain(|holder| request.subnet.contains(&holder.address));
     // Do not query the API of a starting dockerd: it responds only after it has restarted its containers.
-    let candidates = if system::lock::is_docker_starting() {
+    let candidates = if system::docker_start::is_docker_starting() {
         None
     } else {
         find_candidates(network, &holders)

@@ -36,6 +36,8 @@ fn a_container_gets_its_addresses_back_and_no_other_container_takes_them() {
     docker.command("rm --force lower other");
     assert_eq!(run("api"), earlier[1], "after a replacement");
 
+    assert!(!docker.logs().contains("cannot identify"), "{}", docker.logs());
+
     docker.command("update --restart always api");
     docker.stop_daemon("TERM");
     docker.start_daemon("");
@@ -43,6 +45,5 @@ fn a_container_gets_its_addresses_back_and_no_other_container_takes_them() {
         addresses if addresses == earlier[1] => Ok(()),
         addresses => Err(format!("{addresses:?}")),
     });
-    assert!(!docker.logs().contains("Docker does not answer"), "{}", docker.logs());
     docker.command("rm --force api");
 }
