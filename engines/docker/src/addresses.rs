@@ -89,7 +89,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect the stale endpoints of network {}: {error}", network.name);
     }
-    let (identity, request_kind) = requester::identify(&network, request)?;
+    let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder container id, so
     // release it. This is safe even if the placeholder stands for another starting container: `Join` refuses the second
@@ -106,6 +106,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
+    let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
     let address = address.ok_or_else(|| {

@@ -78,6 +78,25 @@ pub(crate) struct ContainerInfo {
     pub(crate) name: String,
     pub(crate) state: State,
     pub(crate) network_settings: ContainerNetworks,
+    host_config: HostConfig,
+}
+
+impl ContainerInfo {
+    pub(crate) fn has_restart_policy(&self) -> bool {
+        !matches!(self.host_config.restart_policy.name.as_str(), "" | "no")
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct HostConfig {
+    restart_policy: RestartPolicy,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RestartPolicy {
+    name: String,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -130,7 +130,8 @@ fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &Cont
 
     // Record the container's id and name in `host-local`, so that the container gets its addresses back after a
     // restart.
-    let identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
+    let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
+    identity.has_restart_policy = container.has_restart_policy();
     let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
 
     // A repair calls the plugins with the updated attachment, so they add the missing names and ports.

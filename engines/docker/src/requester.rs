@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cni::Error;
 use host_local::{Holder, Identity, RequestKind};
+use ipnet::IpNet;
 use libcni::configuration::NetworkConfig;
 use serde_json::Value;
 
@@ -27,58 +28,87 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `docker inspect` may take before the container counts as locked, which means that dockerd is connecting it.
 /// The driver waits this long only if several containers are locked at once.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// How much longer than all other inspections the last one must take before its container counts as locked.
+const CONFIRMATION_TIME: Duration = Duration::from_millis(30);
 /// How many of a network's stopped containers, newest first, are inspected to find the container that is starting.
 const MAX_STOPPED: usize = 32;
 /// How many recently disconnected containers are inspected to find the container that requests an address. The list of
 /// stopped containers misses the ones that still run after `docker network disconnect`.
 const MAX_DISCONNECTED: usize = 8;
 
-/// Returns the id and name of the container for which Docker requests an address.
-///
-/// Docker before version 29 does not name the container. The result is then a guess if several containers start at
-/// once, and may be empty if there is no earlier address to give back.
-pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Result<(Identity, RequestKind), Error> {
-    if let Some(name) = request.options.get(ENDPOINT_NAME).and_then(Value::as_str) {
-        return Ok((Identity::new("", name), RequestKind::Named));
-    }
-    if request.address.is_some() {
-        return Ok((Identity::default(), RequestKind::Named));
-    }
-
-    let mut holders = host_local::earlier_holders(&network.name)?;
-    holders.retain(|holder| request.subnet.contains(&holder.address));
-    // Do not query the API of a starting dockerd: it responds only after it has restarted its containers.
-    let candidates = if system::docker_start::is_docker_starting() {
-        None
-    } else {
-        find_candidates(network, &holders)
-            .inspect_err(|error| {
-                eprintln!("cannot identify the starting container, so its address may change: {error}");
-            })
-            .ok()
-    };
-    Ok((choose(candidates.as_deref(), &holders), RequestKind::Anonymous))
+/// What the driver knows about the container for which Docker requests an address.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    /// Docker has passed the container's name.
+    Named(Identity),
+    /// The container has a static address, so its identity does not matter.
+    Static,
+    /// The container is one of these, or has no earlier address.
+    OneOf(Vec<Identity>),
+    /// Docker's API is unavailable, usually because dockerd is starting.
+    Unknown,
 }
 
-/// Chooses the container that Docker is most likely requesting an address for.
-///
-/// - With one candidate: that candidate.
-/// - With several candidates: the candidate that released an address most recently.
-/// - With `None` (Docker's API is unavailable): whichever container released an address most recently.
-///
-/// `holders` lists the free addresses with their last containers, most recently released first.
-fn choose(candidates: Option<&[Identity]>, holders: &[Holder]) -> Identity {
-    // A wrong guess gives one container's earlier address to another container. So consider only addresses that Docker
-    // requested without naming a container (`Anonymous`). That excludes static addresses and podman's addresses.
-    let mut guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
-    let identity = match candidates {
-        Some([container]) => Some(container),
-        Some(containers) => {
-            guessable.find_map(|holder| containers.iter().find(|container| container.matches(&holder.identity)))
+/// Finds out as much as possible about the container for which Docker requests an address.
+pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Result<Requester, Error> {
+    if let Some(name) = request.options.get(ENDPOINT_NAME).and_then(Value::as_str) {
+        return Ok(Requester::Named(Identity::new("", name)));
+    }
+    if request.address.is_some() {
+        return Ok(Requester::Static);
+    }
+    // Do not query the API of a starting dockerd: it responds only after it has restarted its containers.
+    if system::docker_start::is_docker_starting() {
+        return Ok(Requester::Unknown);
+    }
+
+    match find_candidates(network, &free_addresses(&network.name, request.subnet)?) {
+        Ok(candidates) => Ok(Requester::OneOf(candidates)),
+        Err(error) => {
+            eprintln!("cannot identify the starting container, so its address may change: {error}");
+            Ok(Requester::Unknown)
         }
-        None => guessable.map(|holder| &holder.identity).find(|identity| !identity.id.is_empty()),
-    };
-    identity.cloned().unwrap_or_default()
+    }
+}
+
+impl Requester {
+    /// Chooses the container whose earlier address in `subnet` is assigned. The identity is empty if a new address is
+    /// needed. The caller must hold the network's lock, so that concurrent requests choose different containers.
+    pub(crate) fn choose(self, network: &str, subnet: IpNet) -> Result<(Identity, RequestKind), Error> {
+        let candidates = match self {
+            Self::Named(identity) => return Ok((identity, RequestKind::Named)),
+            Self::Static => return Ok((Identity::default(), RequestKind::Static)),
+            Self::OneOf(mut candidates) if candidates.len() == 1 => {
+                return Ok((candidates.remove(0), RequestKind::Anonymous));
+            }
+            Self::OneOf(candidates) => Some(candidates),
+            Self::Unknown => None,
+        };
+
+        // A wrong guess gives one container's address to another. So leave out static addresses and podman's addresses,
+        // whose requests were not `Anonymous`.
+        let holders = free_addresses(network, subnet)?;
+        let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
+        let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
+        match &candidates {
+            Some(candidates) => possible.retain(|holder| candidates.iter().any(|candidate| candidate.matches(holder))),
+            None => possible.retain(|holder| holder.has_restart_policy),
+        }
+
+        // A container's MAC address follows from its IPv4 address. After a wrong guess, an earlier IPv6 address would
+        // get another MAC address, and containers that have cached the old one could not reach it.
+        if possible.len() > 1 || candidates.is_some() {
+            host_local::forget_ipv6_holders(network, &possible)?;
+        }
+        Ok((possible.first().copied().cloned().unwrap_or_default(), RequestKind::Anonymous))
+    }
+}
+
+/// Returns the free addresses of a subnet with their last containers, most recently released first.
+fn free_addresses(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
+    let mut holders = host_local::earlier_holders(network)?;
+    holders.retain(|holder| subnet.contains(&holder.address));
+    Ok(holders)
 }
 
 /// Returns the containers that Docker may be connecting to a network at this moment.
@@ -94,6 +124,10 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         if !identity.id.is_empty() && candidates.iter().all(|candidate| candidate.id != identity.id) {
             candidates.push(identity.clone());
         }
+    }
+    // A container with a static address would have requested that address.
+    for holder in holders.iter().filter(|holder| holder.request_kind == RequestKind::Static) {
+        candidates.retain(|candidate| !candidate.matches(&holder.identity));
     }
     let has_free_address = |container: &Identity| holders.iter().any(|holder| holder.identity.matches(container));
     if !candidates.iter().any(has_free_address) {
@@ -114,7 +148,9 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
     // Also rule out the candidates whose inspection has returned in the meantime. This may leave no candidate:
     // `docker network connect` can request an address for a running container that never was a candidate.
-    for id in unlocked_ids.try_iter() {
+    while candidates.iter().any(has_free_address)
+        && let Ok(id) = unlocked_ids.recv_timeout(CONFIRMATION_TIME)
+    {
         candidates.retain(|candidate| candidate.id != id);
     }
     Ok(candidates)

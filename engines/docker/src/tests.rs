@@ -4,7 +4,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{container, http, requester};
-use host_local::{Identity, RequestKind};
+use host_local::Identity;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::Runtime;
@@ -103,5 +103,5 @@ fn the_name_that_docker_29_passes_identifies_the_container() {
     let network = NetworkConfig::from_saved(conflist, Path::new("/nonexistent")).unwrap();
     let call = json!({"PoolID": "10.94.0.0/16", "Address": "", "Options": {"com.docker.network.endpoint.name": "api"}});
     let identified = requester::identify(&network, &super::parse(&call).unwrap()).unwrap();
-    assert_eq!(identified, (Identity::new("", "api"), RequestKind::Named));
+    assert_eq!(identified, requester::Requester::Named(Identity::new("", "api")));
 }

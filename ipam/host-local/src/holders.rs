@@ -28,6 +28,8 @@ pub struct Identity {
     pub id: String,
     /// The container's name, or an empty string if it is unknown.
     pub name: String,
+    /// Whether the container has a restart policy, so that a starting dockerd may start it.
+    pub has_restart_policy: bool,
 }
 
 impl Identity {
@@ -36,7 +38,7 @@ impl Identity {
     #[must_use]
     pub fn new(id: &str, name: &str) -> Self {
         let to_word = |text: &str| text.chars().filter(|character| !character.is_whitespace()).take(MAX_WORD).collect();
-        Self { id: to_word(id), name: to_word(name) }
+        Self { id: to_word(id), name: to_word(name), has_restart_policy: false }
     }
 
     /// Returns the container's id and name from a CNI request. Ignores invalid `CNI_ARGS`, which must not make DEL
@@ -69,14 +71,16 @@ impl Identity {
 /// starting, it gives back only addresses from anonymous requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// The runtime has identified the container, or has requested a static address.
+    /// The runtime has identified the container.
     Named,
+    /// Docker has requested a static address.
+    Static,
     /// The runtime has asked for any address without naming the container, as Docker does before version 29.
     Anonymous,
 }
 
 /// An address, and the container that has it or had it last. It is saved as a line like
-/// `10.1.2.3 released named ID NAME`.
+/// `10.1.2.3 released named ID NAME`, followed by `restart` if the container has a restart policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
     /// The address that the container has or had.
@@ -93,8 +97,14 @@ impl Holder {
         let mut words = line.split(' ');
         let address = words.next()?.parse().ok()?;
         let is_released = words.next()? == "released";
-        let request_kind = if words.next()? == "anonymous" { RequestKind::Anonymous } else { RequestKind::Named };
-        let identity = Identity { id: words.next()?.to_owned(), name: words.next()?.to_owned() };
+        let request_kind = match words.next()? {
+            "anonymous" => RequestKind::Anonymous,
+            "static" => RequestKind::Static,
+            _ => RequestKind::Named,
+        };
+        let id = words.next()?.to_owned();
+        let name = words.next()?.to_owned();
+        let identity = Identity { id, name, has_restart_policy: words.next() == Some("restart") };
         Some(Self { address, identity, request_kind, is_released })
     }
 }
@@ -104,9 +114,12 @@ impl fmt::Display for Holder {
         let state = if self.is_released { "released" } else { "reserved" };
         let request_kind = match self.request_kind {
             RequestKind::Named => "named",
+            RequestKind::Static => "static",
             RequestKind::Anonymous => "anonymous",
         };
-        writeln!(f, "{} {state} {request_kind} {} {}", self.address, self.identity.id, self.identity.name)
+        let Identity { id, name, has_restart_policy } = &self.identity;
+        let restart = if *has_restart_policy { " restart" } else { "" };
+        writeln!(f, "{} {state} {request_kind} {id} {name}{restart}", self.address)
     }
 }
 

@@ -99,6 +99,20 @@ pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identi
     Ok(())
 }
 
+/// Forgets which free IPv6 addresses these containers had, so that they get new ones.
+pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<(), Error> {
+    let Some(store) = open_default(network) else { return Ok(()) };
+    let Some(mut store) = store.lock_existing()? else { return Ok(()) };
+    let mut holders = Holders::read(&mut store);
+    for holder in &mut holders.released {
+        if holder.address.is_ipv6() && containers.iter().any(|container| container.matches(&holder.identity)) {
+            holder.identity = Identity::default();
+        }
+    }
+    holders.write(&mut store);
+    Ok(())
+}
+
 /// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, owner| {

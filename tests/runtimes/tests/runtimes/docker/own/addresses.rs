@@ -38,12 +38,21 @@ fn a_container_gets_its_addresses_back_and_no_other_container_takes_them() {
 
     assert!(!docker.logs().contains("cannot identify"), "{}", docker.logs());
 
+    let _ = docker.run_container("db", "--network shop --stop-timeout 0 --ip 10.94.1.200");
+    let _ = docker.run_container("tool", "--stop-timeout 1");
+    docker.cnm("repair");
+    docker.command("stop db");
+    docker.command("network connect shop tool");
+    docker.command("start db");
+
+    // `tool` releases its address last, but has no restart policy.
     docker.command("update --restart always api");
+    docker.cnm("repair");
     docker.stop_daemon("TERM");
     docker.start_daemon("");
     eventually("the container returns with Docker", || match addresses("api") {
         addresses if addresses == earlier[1] => Ok(()),
         addresses => Err(format!("{addresses:?}")),
     });
-    docker.command("rm --force api");
+    docker.command("rm --force api db tool");
 }
