@@ -315,7 +315,7 @@ impl Members {
     /// address.
     ///
     /// Returns `None` if another host's tunnel address differs from its agent's address, or may differ because that
-    /// host runs a version before 0.2.0. The plugin then takes the default route's source address, as such hosts do, so
+    /// host runs a version before 0.2.0. The plugin then takes an address of the default route's link, like them, so
     /// that all tunnels use the same underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let differs = |host: &KnownHost| {
