@@ -124,15 +124,15 @@ fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &Cont
     let Some(before) = runtime.cache.read_again(listed) else { return Ok(()) };
     let mut attachment = before.clone();
     copy_container_info(&mut attachment, container);
-    if attachment == before {
-        return Ok(());
-    }
 
     // Record the container's id and name in `host-local`, so that the container gets its addresses back after a
     // restart.
     let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     identity.has_restart_policy = container.has_restart_policy();
     let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
+    if attachment == before {
+        return remembered;
+    }
 
     // A repair calls the plugins with the updated attachment, so they add the missing names and ports.
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
