@@ -9,7 +9,7 @@
 
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cni::Error;
 use host_local::{Holder, Identity, RequestKind};
@@ -117,6 +117,7 @@ fn free_addresses(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
 /// that list, because there is then no address to give back.
 fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Identity>, Error> {
     let network_id = &network.metadata.id;
+    let start = Instant::now();
     let stopped = api::stopped_containers([&network.name, network_id], MAX_STOPPED, LIST_TIMEOUT)?;
     let mut candidates: Vec<Identity> =
         stopped.iter().map(|container| Identity::new(&container.id, container.name())).collect();
@@ -134,7 +135,8 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         return Ok(candidates);
     }
 
-    let unlocked_ids = inspect_all(&candidates)?;
+    // A slow listing shows that the host is busy, so the inspection of an unlocked container will be slow, too.
+    let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
     while candidates.len() > 1
         && candidates.iter().any(has_free_address)
         && let Ok(id) = unlocked_ids.recv()
@@ -157,14 +159,14 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
 }
 
 /// Inspects containers in parallel. The returned channel gets the id of each container for which Docker responds, and
-/// is closed after [`INSPECT_TIMEOUT`] at the latest.
-fn inspect_all(containers: &[Identity]) -> Result<mpsc::Receiver<String>, Error> {
+/// is closed after `timeout` at the latest.
+fn inspect_all(containers: &[Identity], timeout: Duration) -> Result<mpsc::Receiver<String>, Error> {
     let (sender, receiver) = mpsc::channel();
     for container in containers {
         let id = container.id.clone();
         let sender = sender.clone();
         let spawned = thread::Builder::new().spawn(move || {
-            if api::is_unlocked(&id, INSPECT_TIMEOUT) {
+            if api::is_unlocked(&id, timeout) {
                 // Ignore a send error: the caller drops the receiver as soon as it needs no more results.
                 let _ = sender.send(id);
             }
