@@ -116,7 +116,7 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
-        let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || known.were_all_expired);
+        let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.lost.is_empty());
         entry.apply(edit);
         if is_outsider {
             entry.revision = 0;

@@ -33,8 +33,8 @@ const ADVERTISED_REMOVALS: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct KnownHosts {
     pub(super) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// Whether all saved hosts had expired at the agent's start, which suggests that this host was offline for 30 days.
-    pub(super) were_all_expired: bool,
+    /// The saved hosts, if all of them had expired at the agent's start. That means that this host was off for 30 days.
+    pub(super) lost: Vec<KnownHost>,
 }
 
 impl KnownHosts {
@@ -42,7 +42,7 @@ impl KnownHosts {
         let mut known = Self::default();
         saved.iter().for_each(|host| known.insert(host.clone()));
         known.expire();
-        known.were_all_expired = !saved.is_empty() && known.hosts.is_empty();
+        known.lost = if known.hosts.is_empty() { saved.to_vec() } else { Vec::new() };
         known
     }
 
@@ -76,7 +76,7 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
-        hosts
+        if hosts.is_empty() { self.lost.clone() } else { hosts }
     }
 
     /// Forgets the hosts that have sent no heartbeat for 30 days, which frees their host subnets.

@@ -200,6 +200,8 @@ fn a_removal_on_a_host_that_was_away_for_months_does_not_reach_the_others() {
     first.kill_agent();
     age_state(&second);
     second.start_agent();
+    second.kill_agent();
+    second.start_agent();
     second.cnm("network rm shop");
 
     first.start_agent();
