@@ -55,8 +55,9 @@ impl Members {
 /// 3. The copy is internal, is encrypted, has a higher version, or is more complete.
 fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
     copies.sort_by_key(|HostCopy { network, .. }| {
-        let completeness = (network.creator.is_some(), network.options.is_some(), !network.subnets.is_empty());
-        (Reverse((network.is_internal() == Some(true), network.encrypted, network.version, completeness)), network)
+        let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
+        let safety = (network.is_internal() == Some(true), network.encrypted);
+        (Reverse((safety, network.version, completeness)), network.subnets.is_empty(), network)
     });
     let mut candidates: Vec<(&OverlayDefinition, usize)> = Vec::new();
     for copy in copies.iter().filter(|copy| copy.exists()) {
