@@ -127,9 +127,10 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         }
     }
     // A container with a static address would have requested that address.
-    for holder in holders.iter().filter(|holder| holder.request_kind == RequestKind::Static) {
-        candidates.retain(|candidate| !candidate.matches(&holder.identity));
-    }
+    candidates.retain(|candidate| {
+        let latest = holders.iter().find(|holder| candidate.matches(&holder.identity));
+        latest.is_none_or(|holder| holder.request_kind != RequestKind::Static)
+    });
     let has_free_address = |container: &Identity| holders.iter().any(|holder| holder.identity.matches(container));
     if !candidates.iter().any(has_free_address) {
         return Ok(candidates);
