@@ -35,6 +35,7 @@ pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Styl
 
 /// `cnm repair --watch`. Returns only if it fails.
 pub(crate) fn watch(runtime: &Runtime, arguments: &RepairArguments) -> Result<Output, Error> {
+    // The `match` is empty because `watch` never returns `Ok`.
     match networks::watch::watch(runtime, network_name(runtime, arguments)?.as_deref())? {}
 }
 
@@ -64,6 +65,7 @@ pub(super) fn repair_containers(
     // the known containers, because Docker does not notify its network driver when it renames one.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
+        // Also fetch the missing names of all Docker networks.
         docker_driver::learn_names(runtime, |_| true);
     }
     let mut host_text = String::new();
