@@ -47,6 +47,7 @@ impl FirewallSettings {
         let what = || format!("read {FILE}");
         match text::read(FILE) {
             Ok(text) => {
+                // If parsing fails, `parse_typed` retries with ASCII in place of typographic characters.
                 text::parse_typed(&text, Self::parse).map_err(|error| KernelError::other(what(), error.to_string()))
             }
             Err(error) if error.kind() == ErrorKind::NotFound && Path::new(FILE).is_symlink() => {
