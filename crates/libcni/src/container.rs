@@ -64,7 +64,7 @@ pub fn mac(attachment: &Attachment) -> Option<&str> {
     interfaces.iter().find(in_sandbox)?["mac"].as_str()
 }
 
-/// The ids by which users know an attachment's container.
+/// Returns the ids that a user may type for an attachment's container.
 fn ids(attachment: &Attachment) -> impl Iterator<Item = &str> {
     let id = attachment.container_id.as_str();
     // ctr and nerdctl write the name of containerd's namespace and a hyphen before the id.
