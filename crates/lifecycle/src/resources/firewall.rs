@@ -4,7 +4,7 @@
 //! their endpoint or network does not exist any more.
 //!
 //! A rule that looks stale may belong to a reference plugin instead of cnm. The argument `Untraceable` selects where
-//! such rules are deleted: in all networks, or only in networks for which cnm has created links.
+//! such rules are deleted: in all networks, or only in networks whose links cnm has created.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -67,6 +67,7 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
         }
         result => result?,
     }
+    // Add the subnets to their firewalld zone without the host lock, because firewalld can be slow.
     Ok(kernel.firewall().add_to_zones()?)
 }
 
@@ -79,6 +80,7 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
     }
 
     let stale = stale_rules::find(kernel, Untraceable::All)?;
+    // `holder` is the container or network that has the conflicting rule. An unknown holder never counts as stale.
     let lasting = conflicts.into_iter().find(|conflict| conflict.holder.as_ref().is_none_or(|id| !stale.contains(id)));
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))
 }

@@ -95,6 +95,7 @@ fn check_usable(
     spec: &LinkSpec,
     link: &Link,
 ) -> Result<(), Error> {
+    // Two networks cannot share a link that is deleted with one network's last endpoint.
     if lifetime == LinkLifetime::UntilLastEndpoint
         && let Some(other) = other_network(link, network)
     {
@@ -209,6 +210,7 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
     if let (LinkKind::Vxlan(_), Some(mtu)) = (&spec.kind, spec.mtu.filter(|mtu| link.mtu != *mtu)) {
         session.queue(Netns::Host, Change::Mtu(LinkName::Index(link.index), mtu));
     }
+    // Send the queued changes, and clear the session's link cache, which has the old settings.
     session.flush()?;
     session.forget();
     Ok(())

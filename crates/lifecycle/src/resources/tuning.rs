@@ -20,6 +20,7 @@ fn find_link(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Link>, Ker
 
 /// Sets the sysctls, saves the settings of the link, then changes the link.
 pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Error> {
+    // Send the session's queued changes first, because the calls below bypass the queue.
     session.flush()?;
     let kernel = &mut *session.kernel;
     for (key, value) in &tuning.variables {
@@ -49,6 +50,7 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
+    // Keep the saved values, and add the link's current value for each other configured setting.
     let attributes = saved.attributes.or(&tuning.attributes.of(link));
     let new = SavedAttributes { tag: Some(tuning.owner.tag()), attributes }.to_json();
     if text.as_deref() == Some(new.as_str()) {
@@ -65,6 +67,7 @@ pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     let name = SavedAttributes::file_name(owner);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };
     let saved = SavedAttributes::parse(&text).unwrap_or_default().attributes;
+    // Without the container's network namespace, there is no link to restore.
     if !kernel.has_sandbox() || restore_link(kernel, owner, &saved) {
         let _ = kernel.state_files().remove(directory, &name);
     }
