@@ -14,7 +14,7 @@ use crate::sockets::Sockets;
 /// Length of `struct ifaddrmsg`.
 const HEADER: usize = 8;
 
-/// `struct ifaddrmsg`.
+/// Encodes `struct ifaddrmsg`. In a dump request, the family 0 and the index 0 select all families and links.
 fn header(family: u8, prefix_length: u8, index: u32) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     bytes[0] = family;
@@ -67,6 +67,7 @@ fn parse(message: &Message<'_>) -> Option<(u32, IpNet)> {
     let prefix_length = header[1];
     let scope = header[3];
     let link = read_u32(&header[4..]);
+    // Prefer `IFA_LOCAL`: on a point-to-point link, `IFA_ADDRESS` is the peer's address.
     let ip = parse_ip(attributes.find(IFA_LOCAL).or_else(|| attributes.find(IFA_ADDRESS))?)?;
     if ip.is_ipv6() && scope == RT_SCOPE_LINK {
         return None;

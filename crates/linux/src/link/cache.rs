@@ -88,6 +88,7 @@ impl LinkCache {
                     let request = |batch: &mut _| message::request_one(batch, &LinkName::Index(index));
                     let what = || format!("look up link {index} on the host");
                     links.remove(&index);
+                    // With ENODEV, `get` returns `None`, so a deleted link stays out of the cache.
                     let link = sockets.get(Netns::Host, &what, &[Errno::ENODEV], request, message::parse)?;
                     links.extend(link.map(|link| (index, link)));
                 }
@@ -126,6 +127,7 @@ impl LinkCache {
                 Ok(()) | Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => return,
                 Err(errno) => {
+                    // Notifications may have been lost, so discard the whole cache.
                     self.host = None;
                     self.netns_ids = None;
                     self.other_netns_links.clear();
@@ -155,6 +157,7 @@ impl LinkCache {
         }
 
         let payload = &bytes[NLMSG_HEADER..];
+        // Offset 4 has the message type in `struct nlmsghdr`, and the link index in `struct ifinfomsg`.
         if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
             // Invalidate the host's link with this index even if the notification has a netns ID. The ID usually means
             // another namespace, but the host's namespace may have an ID, too.

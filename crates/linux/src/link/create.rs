@@ -17,6 +17,7 @@ use crate::sockets::{Sockets, refused};
 
 /// Creates a link. If the name is taken, the error is `EEXIST` and nothing has changed.
 pub(crate) fn create(sockets: &mut Sockets, spec: &LinkSpec) -> Result<CreatedLink, KernelError> {
+    // Measure the duration if `CNM_TRACE` is set.
     let trace = Trace::start();
     let creation = Creation { spec, what: format!("create {} {} {}", spec.kind.name(), spec.name, spec.netns) };
     let created = creation.run(sockets);
@@ -62,7 +63,8 @@ impl Creation<'_> {
             sockets.remember_link(&spec.name, created.index);
         }
         if spec.peer.as_ref().is_some_and(|peer| peer.netns == Netns::Sandbox) {
-            // Ignore errors: the GSO and GRO sizes affect only the throughput.
+            // Adapt the veth's GSO and GRO sizes to the host's uplink. Ignore errors: the sizes affect only the
+            // throughput.
             let _ = offload::follow_uplink(sockets, &created, attached_to);
         }
         Ok(created)

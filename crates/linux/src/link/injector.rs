@@ -53,6 +53,7 @@ impl Injector {
         };
 
         let index = set_up(&mut sockets, &name)?;
+        // Create the ingress qdisc. `inject_frame` attaches the redirect filters to it.
         send(&mut sockets, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
     }
@@ -89,6 +90,7 @@ impl Drop for Injector {
     fn drop(&mut self) {
         // Closing `self.file` deletes the link, too, so errors can be ignored. But a veth would disappear only some
         // time later, so delete the link explicitly.
+        // The arguments are the fields of `struct ifinfomsg`: family, index, flags and the mask of changed flags.
         let header = header(0, self.index, 0, 0);
         let _ = send(&mut self.sockets, |batch| {
             batch.message(libc::RTM_DELLINK, flags::ACK, &header);
@@ -98,6 +100,7 @@ impl Drop for Injector {
 
 /// Whether a link notification is about the temporary link of an [`Injector`].
 pub(crate) fn is_injector(message: &Message<'_>) -> bool {
+    // `parse` accepts only `RTM_NEWLINK`, but `RTM_DELLINK` has the same format.
     parse(&Message { kind: RTM_NEWLINK, ..*message }).is_some_and(|link| link.name.starts_with(NAME_PREFIX))
 }
 

@@ -36,6 +36,7 @@ pub(crate) fn find_in_other_netns(
             continue;
         }
         let links = match &mut *cache {
+            // Cache the links of all kinds (`None`), because a later search may want another kind.
             Some(cache) => cache.links_of(netns_id, || list(sockets, netns_id, None, &mut host_id)).map(Cow::from),
             None => list(sockets, netns_id, kind, &mut host_id).map(Cow::from),
         };
@@ -78,6 +79,7 @@ fn list(
 
     let seen_from_host = |link: Link| {
         let parent_netns = match link.parent_netns {
+            // The kernel names no namespace if the parent is in the link's own namespace.
             None => Some(netns_id),
             id if id == *host_id => None,
             id => id,

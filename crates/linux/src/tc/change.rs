@@ -29,6 +29,7 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
         QdiscChange::CreateHtb(default) => create_htb(batch, link, *default),
         QdiscChange::CreateClass(class) => create_class(batch, link, class),
         QdiscChange::CreateBfifo(class, limit) => {
+            // `header` takes the link, handle, parent and `tcm_info`. With the handle 0, the kernel chooses one.
             batch.message(RTM_NEWQDISC, CREATE, &header(link, 0, ROOT_HANDLE | u32::from(*class), 0));
             batch.text(TCA_KIND, "bfifo");
             batch.u32(TCA_OPTIONS, *limit);
@@ -38,6 +39,7 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
             batch.message(RTM_NEWQDISC, CREATE, &header(link, INGRESS_HANDLE, TC_H_INGRESS, 0));
             batch.text(TCA_KIND, "ingress");
         }
+        // The 1 is the filter's priority.
         QdiscChange::Redirect(to) => redirect(batch, link, 1, TCA_EGRESS_REDIR, *to),
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),
         QdiscChange::DeleteHtb => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "htb"),
@@ -116,6 +118,7 @@ fn filter_info(priority: u16, protocol: u16) -> u32 {
 /// Encodes `struct tc_u32_sel` with its keys.
 fn keys(list: &[U32Key]) -> Vec<u8> {
     let mut bytes = vec![0; U32_SELECTOR];
+    // Byte 0 is `flags`, and byte 2 is `nkeys`. Each key ends with `offmask`, which stays 0.
     bytes[0] = TC_U32_TERMINAL;
     bytes[2] = u8::try_from(list.len()).unwrap_or(u8::MAX);
     for U32Key { mask, value, offset } in list {
@@ -178,8 +181,10 @@ fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32
     batch.text(TCA_KIND, "u32");
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
+        // A key with the mask 0 matches every packet.
         options.attribute(TCA_U32_SEL, &keys(&[U32Key { mask: 0, value: 0, offset: 0 }]));
         options.nest(TCA_U32_ACT, |actions| {
+            // An action's attribute type is its position in the list, counted from 1.
             actions.nest(1, |action| {
                 action.text(TCA_ACT_KIND, "mirred");
                 action.nest(TCA_ACT_OPTIONS, |options| {
