@@ -121,6 +121,7 @@ pub const NOMAD_SHORT_ID: usize = 8;
 /// # Errors
 /// Code 4 for unknown `CNI_ARGS`.
 pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
+    // The list names the keys that are allowed without `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let name = NAME_KEYS.into_iter().find_map(|key| arguments.get(key));
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))

@@ -115,5 +115,6 @@ impl Route {
 /// Returns the metric that identifies a network's `unreachable` fallback routes. It is at least 2^31, so routes of the
 /// kernel and of administrators take precedence.
 fn last_resort_metric(network: &str) -> u32 {
+    // `network_group` serves as a hash of the network's name.
     network_group(network) | 1 << 31
 }
