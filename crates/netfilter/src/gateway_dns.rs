@@ -76,6 +76,7 @@ impl GatewayRedirection {
     /// If the kernel lacks a module, or if the network namespace belongs to a user namespace.
     pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
         if wanted.is_empty() {
+            // If the previous call had no gateways either, it has deleted the table already.
             let is_deleted = self.installed.replace(wanted).is_some_and(|installed| installed.is_empty());
             return if is_deleted { Ok(()) } else { Self::delete() };
         }
@@ -129,6 +130,7 @@ impl GatewayRedirection {
 
         let listed = nft.elements(&GATEWAYS.iter().chain(&CONTAINERS).collect::<Vec<_>>())?;
         let keys: BTreeSet<&[u8]> = listed.iter().map(|element| element.key.as_slice()).collect();
+        // Comparing with an empty map yields all elements of `installed`.
         let required = elements_missing_in(&GatewayClients::new(), installed);
         if !has_rules || required.iter().any(|element| !keys.contains(element.key.as_slice())) {
             self.installed = None;

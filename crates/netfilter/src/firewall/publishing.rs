@@ -37,11 +37,15 @@ impl HostFirewall {
         if !by_nftables.is_empty() {
             let nft = self.required_nft()?;
             for publication in by_nftables.iter().filter(|publication| publication.ingress) {
+                // Fail unless the network has `"ingress": true`, which a port on all hosts of an overlay needs.
                 check_network(nft, publication)?;
             }
 
+            // `install` returns all valid redirections of these host ports, whose connections must stay. `explain`
+            // names the missing kernel feature, if one has caused the error.
             let of_same_ports =
                 nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
+            // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
             nftables::ports::conditions::install(nft, owner, &by_nftables)?;
             let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
             conntrack::delete_misdirected(&redirections, &of_same_ports, self.is_own_address)?;
@@ -108,6 +112,7 @@ impl HostFirewall {
 
     /// Deletes the published ports of an attachment from every backend, and the connections to them.
     pub(super) fn remove_ports(&mut self, owner: &Owner) -> Result<(), KernelError> {
+        // Continue after a failure: `take` and `add` collect the errors, and `take` returns a successful value.
         let mut errors = Errors::default();
         let mut nft = errors.take(self.nft()).flatten();
         let mut deleted = Vec::new();

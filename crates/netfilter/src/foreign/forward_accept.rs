@@ -59,7 +59,7 @@ pub(crate) enum InboundConnections {
 
 impl ForwardAccept {
     /// Describes the accept rules of a subnet. `record`, like `accept-cni0-10.1.2.0/24`, names the empty chain in the
-    /// table `inet cnm` by which cnm remembers that the subnet needs these rules.
+    /// table `inet cnm` that records that the subnet needs these rules.
     pub(crate) fn new(record: &str, device: Option<String>, subnet: IpNet, inbound: InboundConnections) -> Self {
         let comment = format!("{COMMENT_PREFIX}{record}");
         let chain = format!("CNM-{}", OwnerTag::short_hash(record));

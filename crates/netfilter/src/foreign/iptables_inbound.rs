@@ -85,6 +85,7 @@ impl Forward {
         accepts: &[&ForwardAccept],
     ) -> Result<Correction, KernelError> {
         let mut correction = Correction::default();
+        // Nothing to do if `FORWARD` accepts by default, and has no jump to CNM-INBOUND from an earlier call.
         if !self.default.refuses && self.position(INBOUND).is_none() {
             return Ok(correction);
         }
@@ -191,6 +192,7 @@ impl Forward {
         let mut subnets = Vec::new();
         if self.position(INBOUND).is_some_and(|index| index < self.default.start) {
             for chain in tables.rules(FILTER, INBOUND, &|_| true)?.iter().filter_map(|listed| listed.rule.jump()) {
+                // The last rule of a subnet's chain accepts the inbound connections, so its `-d` is the subnet.
                 let last = tables.rules(FILTER, chain, &|_| true)?.pop();
                 subnets.extend(last.and_then(|listed| listed.rule.destination).map(|subnet| subnet.value));
             }

@@ -130,6 +130,7 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
     let mut deletions = Vec::new();
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
         let ForwardChain { table, name, .. } = chain;
+        // `with_settings` fills in each subnet's `acceptPublishedPorts`.
         for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.sees(accept.family())) {
             let (all, default) = chain.read(nft, accept.family())?;
             let is_untouched = chain.is_untouched(nft, accept.family())?;

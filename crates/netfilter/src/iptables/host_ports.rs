@@ -91,6 +91,7 @@ impl<'a> Planner<'a> {
                 RequiredRule::first(RAW, "PREROUTING", &format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP"))
             }));
         }
+        // With `externalSetMarkChain` instead of a bit, another program's rules mark and masquerade the packets.
         if let SetMark::Bit(bit) = mark
             && *masquerade != Hairpin::Off
         {
@@ -120,6 +121,7 @@ impl<'a> Planner<'a> {
             Hairpin::Off => vec![],
             Hairpin::SameNetwork if self.family.is_v6() => vec![format!("-s {} ", target.trunc())],
             Hairpin::SameNetwork => vec![format!("-s {} ", target.trunc()), "-s 127.0.0.1/32 ".to_owned()],
+            // A rule without `-s` matches every source.
             Hairpin::All => vec![String::new()],
         };
 
@@ -392,7 +394,7 @@ fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
-        // chain.
+        // chain. That chain's name does not depend on the interface, whose name stays empty.
         Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&chain_of(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
@@ -430,6 +432,7 @@ pub(crate) fn compare(
 /// Lists the redirections of all containers, in both variants of iptables.
 pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
     let mut redirections = Vec::new();
+    // A `program` is a variant of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     for program in find_programs(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
         let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| redirection(rule).is_some()))?;

@@ -91,6 +91,7 @@ fn unused_chains(
     let mut chains = BTreeSet::new();
     for listed in tables.all_rules(NAT, &|rule| container(rule).is_some_and(|id| !keep(&id)))? {
         let id = container(&listed.rule).unwrap_or_default();
+        // The interface name is empty, because the chain's name does not depend on it.
         let chain = Owner::new(network, id, "").masquerade_chain();
         // Another program's rule may have a similar comment, so check that the rule is in the container's chain or
         // jumps to it.
@@ -152,6 +153,7 @@ pub(crate) fn compare(
 /// other interfaces in the network.
 pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
     let chain = owner.masquerade_chain();
+    // Find the variants of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     let programs = find_programs(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| delete(tables, &chain, &of_family(addresses, program.family)))
 }

@@ -44,11 +44,13 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         }
     }
     if let Some(number) = rule.protocol {
+        // `l4proto` matches the protocol. `of_protocol` declares it to the xtables matches, which require that.
         nft = nft.l4proto(number).of_protocol(number);
     }
 
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
         if let Some(condition @ Condition { not, value }) = net {
+            // Refuse a negated /0: `address` writes no match for /0, so the rule would match every packet.
             if Family::of(value.addr()) != family || (*not && value.prefix_len() == 0) {
                 return None;
             }
@@ -60,6 +62,7 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
         nft = nft.then([Expression::Xtables { target: false, name, revision: revision.into(), data }]);
     }
+    // `iptables-nft` gives every rule a counter.
     nft = nft.then([Expression::Counter]);
     Some(match &rule.target {
         None => nft,
@@ -84,6 +87,7 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
     let mut steps = Vec::new();
     for change in changes {
         let table = nft_table(family, change.table());
+        // Create a missing built-in chain before its first rule. The `""` in `AddTable` is an empty table comment.
         if let Change::Append(name, chain, _) | Change::Insert(name, chain, _) = change
             && let Some(hook) = hook(name, chain)
         {

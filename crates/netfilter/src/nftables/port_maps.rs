@@ -107,6 +107,7 @@ pub(crate) static BASE: Base = Base {
         &V6.masqueraded,
         &PUBLISHERS,
     ],
+    // This chain is created empty. Other modules add its rules.
     open_chains: &[CONDITIONAL],
     chains: || {
         let jump = |reason| Rule::default().daddr_local().verdict(Verdict::Jump(PUBLISH.into())).comment(reason);

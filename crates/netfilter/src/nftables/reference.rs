@@ -37,11 +37,13 @@ fn delete_rules(
 /// That is safe, because the kernel never reuses a rule's handle. If the reference plugin deletes the same rules
 /// concurrently, the commit fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
+    // Use several transactions, so that each fits into the socket's buffer.
     steps.chunks(256).try_for_each(|chunk| nft.commit(chunk))
 }
 
 /// Returns the steps that delete an attachment's masquerading.
 fn masquerading(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
+    // The tag is the attachment's hash, which the reference plugin writes into each rule's comment.
     let tag = owner.tag();
     delete_rules(nft, MASQUERADE, MASQUERADE_CHAIN, |comment| OwnerTag::read(comment).as_ref() == Some(&tag))
 }

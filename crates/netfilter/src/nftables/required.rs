@@ -110,6 +110,8 @@ impl Required {
                     required.add_inbound(owner, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
+                    // These addresses stand for containers on other hosts. A chain from `records` is empty: its name
+                    // says that the addresses need accept rules in other programs' firewalls.
                     let addresses = ingress_addresses(*family);
                     required.share(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
                     required.share(owner, ingress::addresses_chain(device, *family));

@@ -19,7 +19,8 @@ use crate::wire::{DataType, Element, Hook, Key, Nft, Rule, Selector, Set, Step, 
 /// `IPPROTO_UDP`.
 const UDP: u8 = 17;
 
-/// Records this host's overlays by UDP port and VNI. No rule uses this set.
+/// Records this host's overlays by UDP port and VNI. No rule uses this set. The type `Mark` serves as a plain 32-bit
+/// number for the VNI.
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
 /// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
@@ -28,6 +29,7 @@ pub(super) const JUMPS: &str = "vxlan-overlays";
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&OVERLAYS],
+    // This chain is created empty. `Overlay::create` adds its rules.
     open_chains: &[JUMPS],
     chains: || {
         let rule = Rule::default().l4proto(UDP).verdict(Verdict::Jump(JUMPS.into()));
@@ -145,6 +147,7 @@ impl Overlay {
 
     /// Parses the UDP port and VNI from the key of an element of the set [`OVERLAYS`].
     pub(super) fn of(registration: &Element) -> Option<Self> {
+        // nftables pads the port's two bytes to four.
         let [a, b, _, _, vni @ ..] = &registration.key[..] else { return None };
         Some(Self { port: u16::from_be_bytes([*a, *b]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
     }
@@ -165,7 +168,7 @@ impl Overlay {
     }
 }
 
-/// Returns the name under which cnm records which program finds an overlay's hosts. A hash of the name is stored in the
+/// Returns the name of the program that finds an overlay's hosts. A hash of the name is stored in the
 /// comment of the overlay's element in the set [`OVERLAYS`].
 pub(super) const fn mark_of(control_plane: ControlPlane) -> &'static str {
     match control_plane {

@@ -158,6 +158,7 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
         Some(Verdict::Accept) => Effect::Accept,
         None if !rejects && !has_other => Effect::Log,
         _ if has_limit || has_other => Effect::Other,
+        // A rule without a verdict gets here only if it has a `reject`.
         None | Some(Verdict::Drop) => partial_rejection.unwrap_or(Effect::RefuseAll),
         Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => Effect::Jump(chain.clone()),
         Some(Verdict::Return) => Effect::Other,
@@ -241,6 +242,7 @@ fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
         verdict: verdict(attributes),
         data: value(NFTA_SET_ELEM_DATA).unwrap_or_default(),
         comment: read_comment(user_data),
+        // cnm adds this mark to the elements that it writes. An element that `nft -f` has restored lacks it.
         has_writer_mark: find_user_data(user_data, WRITER_MARK).is_some(),
     })
 }

@@ -193,7 +193,7 @@ impl Rule {
         self.compare_masked(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec(), Operator::Equal, vec![0; 4])
     }
 
-    /// Matches the TCP reset by which a server refuses a connection:
+    /// Matches the TCP reset that a server sends to refuse a connection:
     /// `tcp flags & rst == rst ct direction reply ct status dying`. The status `dying` tells a refusal from a later
     /// reset, because conntrack deletes a connection at once if its first reply is a reset.
     pub(crate) fn refusal(self) -> Self {

@@ -10,6 +10,7 @@ impl Rule {
     /// are written, in [`Match::Other`] and [`Target::Other`].
     pub(crate) fn parse(text: &str) -> Self {
         let mut rule = Self::default();
+        // Group the words by option. The word after `--comment` is a value, even if it looks like an option.
         for option in words(text).chunk_by(|before, word| before.value == "--comment" || !word.begins_option()) {
             let values: Vec<&str> = option.iter().map(|word| word.value.as_ref()).collect();
             let (name, not) = values[0].strip_prefix("! ").map_or((values[0], false), |name| (name, true));

@@ -5,7 +5,7 @@
 //! `overlay-agent` derives these rules from the cluster's state, so an upgrade of cnm's tables need not convert them.
 //! Thousands of ports need many transactions. The rules work after each transaction, even if the agent is then killed.
 //!
-//! A container on another host appears here with its ingress address: the alias by which this host reaches it.
+//! A container on another host appears here with its ingress address: an alias that this host uses to reach it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -115,6 +115,7 @@ fn plan_chains(
     let mut jumps = Jumps::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
+    // The counter for the ids of the anonymous sets in the chains' rules.
     let mut sets = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
         // `uses` counts the chain's rules plus the jumps to the chain.
@@ -183,6 +184,7 @@ impl Jumps {
 
 /// Returns the port of an element of [`PORTS`].
 fn port_of(element: &Element) -> Option<(Protocol, u16)> {
+    // nftables pads each field of the key to four bytes.
     let [protocol, _, _, _, high, low, ..] = element.key[..] else { return None };
     Some((Protocol::of_number(protocol)?, u16::from_be_bytes([high, low])))
 }

@@ -94,6 +94,7 @@ pub(crate) fn install(
                 ));
             }
 
+            // `expected` derives the nftables elements from the entries.
             let before = expected(&registry.entries);
             entries = registry.entries;
             for (port, holders) in &mut entries {
@@ -151,6 +152,7 @@ fn replace_holder(
 }
 
 fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
+    // The comment has the attachment's hash, a comma, and a readable name.
     let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
     let message = format!(
         "port {} is published by another container ({name}); choose another hostPort or hostIP, or remove that \
@@ -165,6 +167,7 @@ fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
 pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
     let wanted = wanted(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
+    // Only the ports' holders matter, so require no chains. The 0 is the index of the first port range to read.
     for (port, holders) in Registry::read(nft, &Required::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
@@ -177,6 +180,8 @@ pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publicatio
 
 /// Whether an attachment has published ports.
 pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> {
+    // Read only the attachment's port ranges, from index 0, and whether it has rules for portmap's `conditionsV4` or
+    // `conditionsV6`.
     let Registry { ranges, has_conditions, .. } = Registry::read(nft, &Required::default(), tag, 0, &[])?;
     Ok(!ranges.is_empty() || has_conditions)
 }

@@ -38,6 +38,7 @@ pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
 /// The element in `NETWORKS` is deleted first. As long as it exists, `overlay-agent` could add the network's hosts to
 /// `SENDERS` again.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
+    // The comments of the network's elements contain this tag, which is derived from the network's name.
     let shared = OwnerTag::shared(network);
     delete_elements(nft, &[&NETWORKS], &|tag| *tag == shared)?;
     delete_elements(nft, &SENDERS, &|tag| *tag == shared)
@@ -56,6 +57,7 @@ pub(crate) enum Caller {
 ///
 /// If any overlay uses `overlay-agent`, only a call from that agent changes anything.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
+    // The closure returns the ruleset's generation that it has read (`None` for any), and the steps to commit.
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
@@ -72,6 +74,7 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         let senders = nft.elements(&SENDERS)?;
         let mut steps = snapshot.create_chains(nft)?;
         for Element { key: place, comment, .. } in overlays {
+            // The key has two bytes of port and three bytes of VNI, each padded to four bytes.
             let [a, b, _, _, c, d, e, _] = place[..] else { continue };
             let overlay = Overlay { port: u16::from_be_bytes([a, b]), vni: u32::from_be_bytes([0, c, d, e]) };
             steps.extend(overlay.create(nft)?);
