@@ -139,6 +139,8 @@ impl Policy {
             let blocks = ranges::merge(blocks);
             peers.push(Peer::Ranges(blocks.clone()));
             if direction == Direction::Ingress {
+                // Also allow the gateway address of each node in these blocks: a node uses that source address for the
+                // pods of other nodes.
                 peers.push(Peer::Group(Group::Gateways(blocks)));
             }
         }
@@ -148,6 +150,7 @@ impl Policy {
 
 /// Returns the directions in which a policy isolates its pods.
 fn directions(spec: &Value) -> Vec<Direction> {
+    // Without `policyTypes`, Kubernetes implies Ingress, and also Egress if the policy has egress rules.
     let types = items(&spec["policyTypes"]).as_slice();
     let mut directions = Vec::new();
     if types.is_empty() || types.contains(&"Ingress".into()) {
