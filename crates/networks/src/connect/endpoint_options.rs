@@ -84,6 +84,7 @@ impl DriverOptions {
             return Ok(());
         }
 
+        // Match `….LINK.disable_ipv6`. The links `lo` and `default` do not affect the network's interface.
         let disables_ipv6 = |(name, value): &(&String, &Value)| {
             let parts: Vec<&str> = name.rsplit(['.', '/']).take(2).collect();
             matches!(parts[..], ["disable_ipv6", link] if link != "lo" && link != "default") && **value != "0"

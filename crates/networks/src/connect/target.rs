@@ -117,6 +117,7 @@ impl<'a> ResolvedSelector<'a> {
                     || (self.selector.id.is_none() && self.sandbox.is_at(&attachment.netns)))
         };
         let mut selected: Vec<&Attachment> = attachments.iter().filter(is_here).collect();
+        // Put the matches by container id before the matches by path.
         selected.sort_by_key(|attachment| attachment.container_id != self.container_id);
         selected
     }
@@ -143,6 +144,7 @@ impl<'a> ResolvedSelector<'a> {
     ) -> Result<Option<Attachment>, Error> {
         let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
         let saved = self.find_attachments(attachments);
+        // Without `--ifname`, the choice is clear only if all saved attachments have the same interface.
         let wanted = saved.iter().position(|attachment| match ifname {
             Some(ifname) => attachment.ifname == *ifname,
             None => saved.iter().all(|other| other.ifname == attachment.ifname),

@@ -103,6 +103,7 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
+    // Other machines cannot reach a port at a loopback address, so its packets are never forwarded.
     ports.retain(|port| !port.host.is_some_and(|host| host.is_loopback()));
 
     let mut remote = firewall.ingress_ports()?;

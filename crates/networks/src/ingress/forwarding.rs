@@ -49,6 +49,7 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
+    // Future links inherit the value of `default`.
     enable_forwarding(host, "default")?;
     for link in host.select_links(&|link| link.name != "lo")? {
         enable_forwarding(host, &link.name)?;

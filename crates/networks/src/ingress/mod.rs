@@ -84,6 +84,8 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
+    // Docker sets the policy of `FORWARD` to DROP only if forwarding is off when Docker starts. So leave
+    // `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding for each link instead.
     forwarding::check_docker_has_started(network)?;
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
@@ -113,6 +115,7 @@ fn inform_agent(runtime: &Runtime, network: &NetworkConfig) {
     }
     let driver = network.main_plugin();
     let mut request = driver.request(network);
+    // STATUS exists only since CNI 1.1.0.
     request["cniVersion"] = Version::V1_1_0.as_str().into();
     let runtime = &runtime.for_network(network);
     // Ignore the result of STATUS: it only says whether the network is ready for a new container.

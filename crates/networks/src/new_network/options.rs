@@ -287,6 +287,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
     for (name, value) in options {
         let driver_options = OPTIONS.iter().filter(|option| option.is_for(driver));
         let Some(option) = driver_options.clone().find(|option| option.names.contains(&name.as_str())) else {
+            // cnm does not know the keys of an arbitrary CNI plugin, so pass the option on.
             if let Driver::Plugin(_) = driver {
                 parsed.keys.insert(name.clone(), json_or_text(value));
                 continue;
@@ -311,6 +312,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
                 driver.with_mode(options)?;
                 families(options)?;
                 if name == INTERFACE_PREFIX {
+                    // Validate the first interface name with this prefix, like `net0`.
                     cni::validate_ifname(&format!("{value}0")).map_err(context)?;
                 }
             }

@@ -102,6 +102,7 @@ enum Marking {
 /// Sets cnm's alias on the link of an endpoint that another project's plugin has created.
 fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, Error> {
     let endpoint = locator.locate(attachment);
+    // `Foreign` means that cnm's mark was not found on the link.
     if endpoint.netns_state != NetnsState::Exists || endpoint.link_state != LinkState::Foreign {
         return Ok(Marking::Skipped);
     }

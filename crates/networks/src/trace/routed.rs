@@ -51,6 +51,7 @@ pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: 
     if !veth.up {
         return Some(Cause::new(CauseKind::Link, format!("the link {} on the host is down", veth.name)));
     }
+    // A bridge may flood the packet to all its ports, so any port of the container's bridge is correct.
     let is_flooded = veth.master != 0 && output.master == veth.master;
     if is_flooded || is_on_same_segment(host, output, veth) {
         return None;
