@@ -73,6 +73,8 @@ impl<'a> HostProbes<'a> {
         }
 
         let id = random();
+        // Collect the byte patterns (signatures) that let the tracer recognise a probe. All probes contain `id`, so
+        // placeholder probes yield the patterns. Skip the patterns for VXLAN packets and for a specific address.
         let mut signatures = Vec::new();
         for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
             let any = SocketAddr::new(any, 0);
@@ -209,6 +211,7 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
+        // In a rate limit's queue, the probe could outlast the tracer, and then reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
         let entrance =
             entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
@@ -218,6 +221,7 @@ impl<'a> HostProbes<'a> {
         }
 
         self.session.clear();
+        // Drop the resets and ICMP errors of `reject` rules: they would go to a machine that has sent nothing.
         self.session.stop_answers_at(self.host, link);
         entrance.inject(&mut self.injector, packet)?;
 
@@ -235,6 +239,7 @@ impl<'a> HostProbes<'a> {
     }
 
     fn observe(&self, entrance: Entrance<'_>, probe: Probe, path: &[Hop<'_>]) -> Result<Observation, Error> {
+        // `is_stopped` means that the tracer has dropped the probe, after the probe has passed all firewalls.
         if let Some(last) = path.last().filter(|hop| hop.checkpoint.is_stopped) {
             let destination = last.checkpoint.headers.destination;
             let before_nat = path.iter().rfind(|hop| hop.checkpoint.headers.destination != destination);

@@ -90,6 +90,7 @@ fn read_etc(client: Option<&Container>, file: &str) -> Option<String> {
     if Path::new(netns) == linux::named_netns::path(name) && !name.contains('/') {
         return read_below("/", &format!("etc/netns/{name}/{file}")).or_else(|| read_below("/", &path));
     }
+    // Read the file through the root directory of a process in the container's network namespace, lowest PID first.
     let inode = fs::metadata(netns).ok()?.ino();
     let mut processes = system::file::file_names(Path::new("/proc")).ok()?;
     processes.retain(|id| fs::metadata(format!("/proc/{id}/ns/net")).is_ok_and(|netns| netns.ino() == inode));
@@ -158,6 +159,7 @@ fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result
 fn query(namespace: &Namespace, server: IpAddr, name: &str, kind: TYPE) -> io::Result<Vec<IpAddr>> {
     let mut query = Packet::new_query(random() as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
+    // `false` clears the unicast-response bit, which only mDNS uses.
     query.questions.push(Question::new(
         Name::new(name).map_err(io::Error::other)?,
         kind.into(),

@@ -59,6 +59,7 @@ impl<'a> StepList<'a> {
                 self.push(StepKind::Route, format!("bridged by {}", hop.namespace.link_name(port.master)));
             }
             self.add_rules(hop)?;
+            // Name the rules of Kubernetes NetworkPolicies that have allowed the packet.
             for text in policy::describe_permits(hop)? {
                 self.push(StepKind::Policy, text);
             }
@@ -71,6 +72,7 @@ impl<'a> StepList<'a> {
 
     pub(crate) fn add_reply(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
         let Some(first) = path.first() else { return Ok(()) };
+        // A reply without an input link (0) comes from the traced namespace itself.
         let text = match first.checkpoint.input {
             0 => format!("{} replies", first.namespace.name),
             link => format!("a reply arrives at {} {}", first.namespace.link_name(link), first.namespace.place()),
@@ -82,6 +84,7 @@ impl<'a> StepList<'a> {
             if hop.is_delivered() {
                 self.push(StepKind::Delivery, format!("the reply is delivered to {}", hop.namespace.name));
             } else if hop.checkpoint.is_stopped {
+                // The trace's own rule has dropped the reply on purpose, so that it travels no further.
                 let link = hop.namespace.link_name(hop.checkpoint.output);
                 self.push(StepKind::Route, format!("the reply would leave by {link}"));
             }
@@ -129,7 +132,9 @@ impl<'a> StepList<'a> {
 /// Describes the NAT rule that has changed a packet's destination to `target`. `hop` is the last sighting of the packet
 /// before that change.
 pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<String, Error> {
+    // The trace reports a NAT rule with the verdict accept. An entry without a handle is a chain's policy.
     for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
+        // Recognise the chains of published ports: cnm's chains in nftables, and `CNI-DN-…` in iptables.
         let is_own =
             rule.table_name() == "cnm" && ["publish", "ingress"].iter().any(|name| rule.chain.starts_with(name));
         if is_own || rule.chain.starts_with("CNI-DN-") {

@@ -47,6 +47,7 @@ impl<'a> Diagnosis<'a> {
             return Ok(self.examine_reply()?.map(|cause| Cause { is_for_reply: true, ..cause }));
         }
         let cause = match self.request.last() {
+            // The probe has passed the input hook, and no rule has dropped it (`is_final`), so examine the server.
             Some(hop) if hop.is_delivered() && !hop.is_final() => server::explain(hop, self.probe.protocol)?,
             _ => self.explain_loss(&self.request)?,
         };
@@ -74,6 +75,7 @@ impl<'a> Diagnosis<'a> {
 
     /// Checks that the reply returns to the client, with the addresses that the client expects.
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
+        // `is_stopped` is no loss: the trace's own rule has dropped the reply on purpose.
         let Some(last) = self.reply.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
             return self.explain_loss(&self.reply).map(Some);
         };
@@ -118,6 +120,7 @@ impl<'a> Diagnosis<'a> {
         }
 
         match (hop.checkpoint.layer, hop.checkpoint.hook) {
+            // The packet has entered a hook, but has not reached its end, so a firewall in that hook has taken it.
             (Layer::Ip | Layer::Bridge, _) if hop.checkpoint.position == Position::First => {
                 firewall::explain(path, hop, self.probe.protocol)
             }
@@ -142,10 +145,12 @@ impl<'a> Diagnosis<'a> {
             let text =
                 format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
             let links = [Some(link), self.origin.links.get(&link.master)];
+            // The length 0 skips the MTU check.
             let fault = links.into_iter().flatten().find_map(|link| find_link_fault(self.origin, link, 0));
             return Ok(fault.unwrap_or(Cause::new(CauseKind::Unknown, text)));
         }
 
+        // Look up the probe's route. The input link 0 and `lo` stand for a locally sent packet.
         let packet =
             Packet { from: Some((self.probe.source.ip(), 0, "lo")), ..Packet::to(self.probe.destination.ip()) };
         let Some(route) = self.origin.routing_table()?.route(packet)? else {
@@ -179,6 +184,7 @@ impl<'a> Diagnosis<'a> {
         let hop = self.error.first()?;
         let headers = hop.checkpoint.headers;
         let [kind, code, _, _, _, _, mtu_high, mtu_low, ..] = headers.transport;
+        // An error without an input link (0) comes from the traced namespace itself.
         let sender =
             if hop.checkpoint.input == 0 { hop.namespace.name.clone() } else { headers.source.ip().to_string() };
 
