@@ -65,6 +65,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
     }
     let installed = lock.kernel().firewall().install(&owner, &intents);
     drop(lock);
+    // Record the subnets even if `install` has failed, because some of their rules may exist.
     device::apply(kernel, &[Change::Alias(LinkName::Index(tunnel.index), alias)])?;
     // Add the subnets to their firewalld zone without the host lock, because firewalld can be slow.
     installed.and_then(|()| kernel.firewall().add_to_zones())?;
