@@ -105,6 +105,7 @@ impl WireGuard {
         let failed = |error: io::Error| KernelError::io(WHAT, &error);
         let mut socket = Netlink::open(netlink::GENERIC).map_err(failed)?;
         let mut batch = socket.batch();
+        // The request has no flags. The array is `struct genlmsghdr`: command, version and two reserved bytes.
         batch.message(CONTROLLER, 0, &[CTRL_CMD_GETFAMILY, 1, 0, 0]);
         batch.text(CTRL_ATTR_FAMILY_NAME, "wireguard");
 
@@ -130,6 +131,7 @@ impl WireGuard {
         let mut settings = Settings { public_key: None, port: 0, peers: BTreeMap::new() };
         let parts = socket.dump(request, |parts: &mut Vec<Settings>, message| parts.push(parse(&message)));
         for part in parts.map_err(|refusal| refused(format!("read the peers of {device}"), refusal))? {
+            // Only the dump's first message has the device's key and port. The others yield `None` and 0.
             settings.public_key = settings.public_key.or(part.public_key);
             settings.port = settings.port.max(part.port);
             // A peer with many addresses is continued in the next message.
@@ -160,6 +162,7 @@ impl WireGuard {
         for chunk in changes.chunks(MAX_PEERS) {
             self.write(device, &format!("change the peers of {device}"), |batch| {
                 batch.nest(WGDEVICE_A_PEERS, |peers| {
+                    // The entries of WireGuard's lists have the attribute type 0.
                     chunk.iter().for_each(|(key, change)| peers.nest(0, |peer| change.write(key, peer)));
                 });
             })?;
