@@ -90,6 +90,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     };
 
     let network = new.to_cni(&runtime.config_dir)?;
+    // Refuse a bandwidth limit whose burst is smaller than one packet.
     check_bursts(&network)?;
     // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. The two
     // network names must match, too. The function `complete` checks that later, because `CreateNetwork` has no name.
@@ -106,6 +107,7 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         check_subnets_are_free(runtime, &network.name, &new, &networks)?;
     }
 
+    // Check that the CNI plugins are installed and accept the configuration.
     check_configuration(runtime, &network)?;
     warn_of_missing_cluster(runtime, &network);
     new.write().map(|()| json!({}))
@@ -147,6 +149,7 @@ fn check_subnets_are_free(
         v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
     };
     let subnets = new.to_new_network().subnets;
+    // Call `complete_subnets` only for its overlap check: every enabled family already has a subnet.
     match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
         Ok(_) => Ok(()),
         // Replace the error's advice to omit `--subnet`: with Docker, an overlay requires `--subnet`.
@@ -259,6 +262,7 @@ fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>
 }
 
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
+    // The first container's start saves the name at the latest, so a network without a name has only its file.
     if network.name.is_some() {
         remove_forgotten(runtime, &network.to_cni(&runtime.config_dir)?)?;
     }
@@ -369,6 +373,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
         multi_engine::check_same(&cni, existing)?;
         return network.write().map(|()| cni);
     }
+    // Fail if another network uses the same bridge.
     check_bridge(&cni, &networks)?;
     definitions::check_against_cluster(runtime, &cni)?;
     // `CreateNetwork` ran this check without the network's name. With the name, `overlay-agent` can compare the
