@@ -104,6 +104,7 @@ impl Enforcer {
             enforcement: Enforcement::Undecided,
             cluster: Cluster::new(this_node),
             translator: Translator::default(),
+            // The rules recognise the pods' interfaces by the network's link group.
             table: PolicyTable::open(network_group(NETWORK))?,
             listed: BTreeSet::new(),
             watch_errors: BTreeMap::new(),
@@ -163,6 +164,7 @@ impl Enforcer {
             self.forget_pods();
         }
         match self.enforcement {
+            // Change no rule until the API has listed all policies.
             Enforcement::On if self.listed.contains(&Kind::Policy) => {}
             Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
             _ => return Ok(()),
@@ -191,6 +193,7 @@ impl Enforcer {
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
+        // Let the translator, which derives the rules from `cluster`, drop its state for the pods, too.
         self.translator.update(&mut self.cluster);
         self.used_earlier = None;
         self.pod_with_foreign_plugin = None;
@@ -220,6 +223,7 @@ impl Enforcer {
     }
 
     fn delete_old_connections(&mut self) -> anyhow::Result<()> {
+        // `released` has the addresses that pods have given up.
         if !self.cluster.released.is_empty() {
             Conntrack::open()?.delete_connections_of(&self.cluster.released)?;
             self.cluster.released.clear();
@@ -274,6 +278,7 @@ impl Enforcer {
              node's directory again",
         )?;
         ensure!(self.cluster.has_pod(&sandbox.pod), "the API has not reported this pod to cnm yet");
+        // ADD sends `ADMIT` once the new pod has its addresses.
         if verb == ADMIT {
             self.delete_inherited_connections(&sandbox.addresses.clone())?;
         }

@@ -71,6 +71,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         }
 
         policies.configure(node_state(&node));
+        // Exit if the mounted `/var/lib/kubelet/cnm` was deleted on the node: only a restart renews the mount.
         network_file::check_stamp_directory()?;
         let api_answers = async || api::answers(client, &settings.node).await;
         if last_contact.elapsed() > MAX_API_SILENCE {
@@ -79,6 +80,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
                 node.handle(Err(anyhow::anyhow!("it does not answer")));
             }
         }
+        // Clear an earlier error of the watch if the API answers again.
         node.recheck_api(api_answers).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()

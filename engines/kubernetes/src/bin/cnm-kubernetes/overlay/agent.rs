@@ -25,6 +25,7 @@ const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT, "--socket"
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     drop_capabilities().context("drop capabilities")?;
+    // Watch the nodes and the Secret. The spawned task removes deleted nodes from the agent's host list.
     let mut objects = objects::follow(api::connect()?);
     tokio::spawn(stale_hosts::forget_continually(objects.clone()));
 
@@ -77,6 +78,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         );
     };
 
+    // With `None`, the overlay's settings come only from the environment variables.
     let overlay = settings
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;

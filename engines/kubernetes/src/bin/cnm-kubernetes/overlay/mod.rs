@@ -48,16 +48,19 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }
+    // With `MODE` and `POD_SUBNETS`, the manifest alone defines the overlay. `None` means no current settings.
     if settings.mode == Some(Mode::Overlay) && !settings.subnets.is_empty() {
         return Ok(settings.overlay(None));
     }
 
+    // Retry until the API answers. `failure.report` logs an error unless it repeats the previous error.
     let mut failure = LastFailure::default();
     loop {
         let asked = timeout(LIST_TIMEOUT, ask_cluster(settings, client)).await.context("the API does not answer");
         if let Some(chosen) = failure.report(asked.flatten()) {
             return Ok(chosen);
         }
+        // Report to kubelet's probes that the daemon is alive, and why the node is not ready.
         files::report(failure.0.as_deref())?;
         sleep(RETRY_PAUSE).await;
     }

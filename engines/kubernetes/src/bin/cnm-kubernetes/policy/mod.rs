@@ -4,7 +4,7 @@
 //! The thread passes three inputs to `Enforcer`, which writes the policies' nftables table:
 //! - changes of policies, pods and namespaces, from the Kubernetes API;
 //! - the nodes' addresses, from the daemon's main loop;
-//! - requests on a Unix socket, by which the CNI plugin waits during ADD until a new pod has its rules.
+//! - requests on a Unix socket from the CNI plugin, whose ADD waits until a new pod has its rules.
 
 mod api;
 
@@ -103,6 +103,7 @@ async fn run(
     let mut next_event = Instant::now();
 
     loop {
+        // Watch pods and namespaces only while there is a policy to enforce.
         if !enforcer.needs_pods() {
             pods_and_namespaces.clear();
         } else if pods_and_namespaces.is_empty() {
@@ -113,6 +114,7 @@ async fn run(
         tokio::select! {
             Some((kind, event)) = events.next() => {
                 enforcer.handle(kind, event);
+                // Take all events that have already arrived, so that the rules are written only once.
                 while let Some((kind, event)) = events.next().now_or_never().flatten() {
                     enforcer.handle(kind, event);
                 }
