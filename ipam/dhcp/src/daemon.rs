@@ -91,6 +91,7 @@ impl Daemon {
             if self.requests.load(Ordering::SeqCst) == 0
                 && let Some(binary) = UPGRADE.get()
             {
+                // `execute` returns only if exec fails. The empty list passes no descriptors to the new binary.
                 return Err(binary.execute(&[]));
             }
 
@@ -115,6 +116,7 @@ impl Daemon {
 
     /// Waits for a connection, and handles its request in a new thread.
     fn accept(self: &Arc<Self>, listener: &UnixListener, timeout: Duration) {
+        // Round up to whole milliseconds, so that poll(2) does not return just before the next tick.
         let timeout = PollTimeout::try_from(timeout + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
         let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], timeout);
         let stream = match listener.accept() {
@@ -144,6 +146,7 @@ impl Daemon {
         let now = now();
         let mut due = self.leases.select(|renewal| {
             let has_ended = scan == Scan::Sweep && self.leases.settings.has_container_ended(&renewal.lease);
+            // `i64::MIN` makes the lease of an ended container the most overdue.
             let due = if has_ended { i64::MIN } else { renewal.due() };
             (due <= now).then(|| (due, renewal.lease.attachment.clone()))
         });
@@ -196,6 +199,7 @@ impl Daemon {
             return Ok(false);
         }
 
+        // This lock serializes creating and removing the socket.
         let _lock = lock(socket)?;
         let has_pending_connection =
             poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO)? > 0;

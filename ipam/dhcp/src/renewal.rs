@@ -99,6 +99,7 @@ impl Renewal {
             if let Err(error) = self.ask(settings, cancelled)
                 && !cancelled.load(Ordering::SeqCst)
             {
+                // `fail` records the failure, and returns the time of the next attempt.
                 self.ask_at = self.asking.fail(&self.subject(), error.msg, max_pause);
             }
             if self.lease.state == State::Bound {
@@ -114,6 +115,7 @@ impl Renewal {
                 Ok(()) => None,
                 Err(error) => Some(self.applying.fail(&self.subject(), error.msg, max_pause)),
             };
+            // `reset` returns whether an earlier attempt has failed. Only then is the success worth logging.
             if self.apply_at.is_none() && self.applying.reset() {
                 log::info(format!("{}: the lease is applied and saved", self.subject()));
             }
@@ -194,6 +196,7 @@ impl Renewal {
 
         let has_changed = !binding.configures_like(&old);
         if self.lease.former.is_none() && (has_changed || binding.name_servers() != old.name_servers()) {
+            // Record the interface's current address and routes, which `apply` replaces.
             self.lease.former = Some(self.open_interface(settings)?.read(&old)?);
         }
 
@@ -250,6 +253,7 @@ impl Renewal {
         let configured = interface.configure(former, to, lease.priority);
         let LeaseOwner { network, container, ifname } = &lease.attachment;
         let owner = Owner::new(network.as_str(), container.as_str(), ifname.as_str());
+        // Update the container's DNS entry even if the interface could not be configured.
         dns::follow_lease(&owner, to.address, &from.name_servers(), &to.name_servers())?;
         configured?;
 
