@@ -37,6 +37,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
+        // Wait until the heartbeats cannot be this host's own, relayed from before a change of its address.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
@@ -71,8 +72,7 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
-        // NAT is harmless if the host advertises its WireGuard address, if its datagrams also arrive directly, or if it
-        // is only a seed without networks.
+        // NAT is harmless for a host that advertises its WireGuard address, also sends directly, or is only a seed.
         if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
             continue;
         }

@@ -87,10 +87,9 @@ impl Overlay<'_> {
         }
     }
 
-    /// Restores entries of this host's containers that the agent has deleted or replaced.
+    /// Returns the changes that restore entries of this host's containers that the agent has deleted or replaced.
     ///
-    /// That happens if a container moves to this host, and ADD creates its entries after the agent has read the tables
-    /// and before it changes them.
+    /// That happens if a container moves to this host, and ADD creates its entries between the agent's read and write.
     pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
         for (mac, port) in self.static_ports() {
@@ -140,6 +139,7 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
+    // Replace the agent's own entry if it is wrong. Replace any other entry unless it is static, and right or in use.
     if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
 }
 

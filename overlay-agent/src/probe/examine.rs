@@ -73,7 +73,7 @@ impl Plan {
         let Self { port, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
-            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW.
+            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW. Size 0 is the smallest ping.
             if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
                 pings.spawn(async move { Some((host, pinger.echo(0).await?)) });
             }
