@@ -39,6 +39,7 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
         let mut result = previous;
         let mut endpoint = Vec::new();
         if ingress.is_some() || egress.is_some() {
+            // `ports` are the candidates for the host's end of the container's veth pair.
             let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
             let ports = on_host.map(|link| link.name.clone()).collect();
             let owner = owner.clone();
