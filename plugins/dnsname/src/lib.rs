@@ -114,6 +114,7 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
 
 /// Returns the gateways in `previous` that are addresses of this host.
 fn gateways_on_host(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Vec<IpAddr>, Error> {
+    // Find the host's interface that leads to the container, such as the bridge.
     let Some(device) = host_device(previous, owner, host)? else { return Ok(Vec::new()) };
     let Some(link) = host.link(&LinkName::Name(device))? else { return Ok(Vec::new()) };
     // List the link's addresses instead of looking up a local route: the kernel creates the route to a new IPv6 address
