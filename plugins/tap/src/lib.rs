@@ -71,6 +71,7 @@ interface becomes its port), selinuxContext, ipam, dns";
         let link = LinkSpec {
             netns: Netns::Sandbox,
             master: self.bridge.clone(),
+            // A requested MAC address overrides the default that `lifecycle` passes.
             mac: Some(self.mac.unwrap_or(mac)),
             mtu: self.mtu,
             group: network_group(&owner.network),
@@ -84,7 +85,9 @@ interface becomes its port), selinuxContext, ipam, dns";
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
         let endpoint = if self.ipam.is_some() {
+            // All addresses belong to the tap, which has the index 0 in `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
+            // Describe the addresses and routes, and let the kernel announce the addresses to the tap's neighbours.
             announced_link_resources(link, &result)
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
