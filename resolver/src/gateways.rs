@@ -56,7 +56,8 @@ impl Gateways {
     }
 
     /// Listens on the gateway addresses of the networks `names`, and closes the sockets on all other gateways. A
-    /// failure is only logged, because most containers use the sockets in their own sandbox.
+    /// failure is only logged, because most containers use the sockets in their own sandbox. `inherited` has the open
+    /// sockets of the resolver that ran before an upgrade.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
         let mut wanted = NetworksByGateway::new();
         // The local containers of each gateway. Their queries are redirected to this resolver even if another DNS

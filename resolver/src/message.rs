@@ -194,6 +194,7 @@ impl Query {
 
     /// Builds the response to this query. If not all records fit, sets the TC bit, so that the client retries by TCP.
     pub(crate) fn response(&self, rcode: Rcode, records: &[Record<'_>]) -> Vec<u8> {
+        // The response repeats the query's one question.
         let mut response = start_response(&self.message, rcode, 1);
         response.extend(&self.message[HEADER..self.question_end]);
 
@@ -272,6 +273,7 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
             return None;
         }
         if label.is_empty() {
+            // The empty label ends the name. Remove the final dot.
             name.pop();
             return Some((name, at));
         }
@@ -310,6 +312,7 @@ fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
         Record::Address(IpAddr::V4(ip)) => response.extend(ip.octets()),
         Record::Address(IpAddr::V6(ip)) => response.extend(ip.octets()),
         Record::Name(name) => {
+            // The empty label writes the zero byte that ends the name.
             for label in name.split('.').chain([""]) {
                 response.push(label.len() as u8);
                 response.extend(label.as_bytes());
