@@ -64,6 +64,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
              `cnm upgrade`"
         ),
     }
+    // `None` selects the containers of all networks.
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     // Find the networks whose outgoing packets the host drops, and other firewalls' chains that drop by default.
     let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
