@@ -123,6 +123,7 @@ fn handle(
     variable: Lookup<'_>,
     stdin: &mut dyn FnMut() -> io::Result<Vec<u8>>,
 ) -> Result<Reply, Error> {
+    // REPAIR is cnm's extension of CNI. It takes the same variables and configuration as CHECK.
     let is_repair = command == REPAIR;
     let environment = env::read(if is_repair { Command::Check.as_str() } else { command }, variable)?;
     if environment.command == Ok(Command::Version) {
