@@ -61,6 +61,7 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
     let failed = |error| KernelError::io(format!("change the names in {}", directory.display()), &error);
     fs::write(directory.join("addnhosts"), lines.join("\n") + "\n").map_err(failed)?;
     if let Some(process) = process(&directory).map_err(failed)? {
+        // SIGHUP makes dnsmasq read its hosts file again.
         process.signal(Signal::SIGHUP).map_err(failed)?;
     }
     Ok(())
