@@ -144,6 +144,7 @@ impl Locator {
         if let Some(veth) = find_veth(kernel, attachment)? {
             return self.examine_veth(kernel, attachment, veth, endpoint);
         }
+        // `Traces` holds what the saved attachment says about its link, such as whether it was a veth.
         let traces = Traces::of(attachment);
         if traces.needs_no_link {
             return Ok(Endpoint { link_state: LinkState::NotNeeded, ..endpoint });
@@ -211,6 +212,7 @@ impl Locator {
     fn is_live(&self, kernel: &mut Linux, id: i32) -> bool {
         let list = || {
             let mut ids = HashSet::new();
+            // Search links of any kind (`None`) and accept none, so that the search visits every namespace.
             let searched = kernel.find_in_other_netns(None, &mut |other| {
                 ids.insert(other.netns_id);
                 false
