@@ -47,12 +47,14 @@ fn apply(
 ) -> Result<AddResult, Error> {
     let Adjustment { network, endpoint, mut result } = adjustment;
     let mut state = CallState::default();
+    // A `Session` pairs the kernel with the link cache in `state`. It borrows `kernel`, so each step has its own.
     resources::create_all(&mut Session::new(kernel, &mut state), &endpoint)?;
     firewall::install(kernel, owner, intents)?;
     // Shared sysctls such as `route_localnet` come last: they expose the host unless the firewall rules exist.
     resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
+        // Report the ifb device's real name, which differs for a container's second interface in the network.
         shaping::correct_result(kernel, &mut result, owner)?;
     }
     Ok(result)
@@ -133,6 +135,7 @@ pub fn check_chained<C: Chained>(
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
+    // Nomad kills a container whose CHECK fails. So it gets `Essentials`, which skips the network's shared objects.
     if scope != Scope::Essentials {
         resources::check_all_shared(session, &adjustment.network)?;
     }

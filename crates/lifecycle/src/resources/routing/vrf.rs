@@ -46,6 +46,7 @@ pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Erro
 
     if link.master != vrf {
         session.apply(Netns::Sandbox, Change::Master(LinkName::Index(link.index), vrf))?;
+        // Clear the session's link cache, which is outdated after this change.
         session.forget();
     }
 
@@ -132,6 +133,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
 
 /// Returns the first routing table that no VRF of the sandbox has.
 fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
+    // The master index 0 lists all links.
     let links = kernel.links(Netns::Sandbox, 0)?;
     let is_used =
         |table: u32| KERNEL_TABLES.contains(&table) || links.iter().any(|link| link.kind == LinkKind::Vrf { table });
@@ -190,6 +192,7 @@ pub(crate) fn leave(kernel: &mut dyn Kernel, owner: &Owner, name: &str) -> Resul
     let changes: Vec<Change> = if staying.is_empty() {
         vec![Change::DeleteLink(LinkName::Index(vrf.index))]
     } else {
+        // The master index 0 releases a link from its master.
         leaving.iter().map(|port| Change::Master(LinkName::Index(port.index), 0)).collect()
     };
     apply_all(kernel, Netns::Sandbox, &changes, &[ENODEV])
