@@ -123,6 +123,7 @@ pub fn set(batch: &mut Batch, index: u32, entry: Entry, origin: Origin) {
 
 /// Deletes an entry of the link `index`.
 pub fn delete(batch: &mut Batch, index: u32, entry: Entry) {
+    // The kernel finds the entry by its addresses, so `Origin::Local` also deletes a control plane's entry.
     write(batch, RTM_DELNEIGH, 0, index, entry, Origin::Local);
 }
 
@@ -181,6 +182,7 @@ fn entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEn
 /// Lists all forwarding and neighbour entries of the network namespace.
 pub fn list_all(socket: &mut Netlink) -> Result<Vec<ListedEntry>, Refusal> {
     let mut all = Vec::new();
+    // `AF_BRIDGE` lists the forwarding entries, and 0 (`AF_UNSPEC`) the IPv4 and IPv6 neighbours.
     for family in [AF_BRIDGE, 0] {
         let request = |batch: &mut Batch| batch.list(RTM_GETNEIGH, &header(family, 0, 0, 0));
         all.append(&mut socket.dump(request, |entries, message| entries.extend(parse(&message)))?);
