@@ -56,8 +56,11 @@ impl HostFirewall {
 
 fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError> {
     let mut chains = Vec::new();
+    // `takes_rules` excludes the chains of firewalld and iptables.
     for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
         for family in Family::BOTH.into_iter().filter(|family| chain.sees(*family)) {
+            // `default` describes the chain's policy or catch-all rule. `is_untouched` is true for a VPN kill switch
+            // and for a table in `forbiddenTables`.
             let (rules, default) = chain.read(nft, family)?;
             if default.refuses && !chain.is_untouched(nft, family)? {
                 // A subnet's accept rules all have the same comment. Two rules accept outgoing packets and their

@@ -149,6 +149,7 @@ impl FamilyForwarding<'_> {
 
     fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
+        // A record also names the bridge, so that DEL can tell which `ingressPolicy` rules are still needed.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
         let mut is_known = false;
@@ -166,6 +167,7 @@ impl FamilyForwarding<'_> {
         let outdated = if is_known { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.correct_inbound(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
+        // Move the deletions to the end, because they would shift the positions of the new rules.
         Change::delete_last(&mut changes);
         Ok(changes)
     }

@@ -142,6 +142,7 @@ impl PolicyTable {
     fn prepare(&mut self, written: &mut Written, ruleset: &Ruleset, taken: &BTreeSet<u32>) -> Result<(), KernelError> {
         let mut free_numbers = (1..).filter(|number| !taken.contains(number));
         let mut conditions = sets::conditions(ruleset);
+        // Keep the sets that are still needed. Only the conditions without sets remain in `conditions`.
         written.sets.retain(|condition, _| conditions.remove(condition));
         written.chains.retain(|filter, _| ruleset.filters.contains_key(filter));
 
@@ -189,6 +190,7 @@ impl PolicyTable {
     /// Quickly finds out whether another program has deleted, flushed or replaced the table. If so, the next
     /// [`PolicyTable::apply`] writes everything.
     pub fn check_quickly(&mut self) -> Result<(), KernelError> {
+        // Every early return leaves `self.written` at `None`, which requests the rewrite.
         let Some(written) = self.written.take() else { return Ok(()) };
         for chain in &self.fixed_chains {
             if !has_rules(&mut self.nft, chain)? {

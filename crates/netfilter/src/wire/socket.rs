@@ -110,6 +110,7 @@ impl Nft {
         };
         let results = self.socket.exchange(&batch, read).map_err(|error| KernelError::io("ask nf_tables", &error))?;
 
+        // Result 0 is for the generation. In the other results, ENOENT and ERANGE leave the reply at `Reply::Absent`.
         for (index, result) in results.into_iter().enumerate() {
             match result {
                 Ok(()) => {}

@@ -107,6 +107,7 @@ impl Rule {
         }
         let mut conditions = Self { target: None, ..self.without_comments() };
         let is_unconditional = conditions == Self::default();
+        // Logging rules often have a rate limit, so `-m limit` does not count as a condition for them.
         conditions.matches.retain(|rule_match| !matches!(rule_match, Match::Other(text) if name(text) == "limit"));
         let only_logs = conditions == Self::default();
 

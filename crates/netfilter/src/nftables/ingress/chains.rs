@@ -126,6 +126,7 @@ impl PortChain<'_> {
             // anonymous sets must be unique only within a transaction.
             *sets = *sets % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *sets);
+            // `keep_loopback` exempts loopback addresses other than 127.0.0.1, such as 127.0.0.53, from the DNAT.
             steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
 
             // The rule selects a container by `jhash … mod <slots>`, and the kernel requires a modulus of at least 2.

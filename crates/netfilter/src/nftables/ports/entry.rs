@@ -64,6 +64,7 @@ impl PortRange {
     /// Returns the key of an attachment's port range number `index` in `publishers`, the nftables map from attachments
     /// to their host ports.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
+        // `tag` is a pair of hexadecimal hashes that identifies the attachment. `marks` packs them into 32-bit fields.
         Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))
     }
 
@@ -78,6 +79,7 @@ impl PortRange {
 
     /// Parses an element of `publishers`.
     pub(super) fn read(element: &Element) -> Option<Self> {
+        // nftables pads each field to 4 bytes, so the protocol is at offset 4 and the port at offset 8.
         let mark = u32::from_ne_bytes(element.data.get(..4)?.try_into().ok()?);
         let protocol = Protocol::of_number(*element.data.get(4)?)?;
         let port = u16::from_be_bytes(element.data.get(8..10)?.try_into().ok()?);
