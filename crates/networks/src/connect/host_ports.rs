@@ -84,6 +84,7 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
 fn published_addresses() -> Result<Vec<IpAddr>, Error> {
     let mut host = Linux::open(None)?;
     let mut addresses = vec![Ipv4Addr::LOCALHOST.into()];
+    // The master index 0 lists all links.
     for link in host.links(Netns::Host, 0)? {
         addresses.extend(host.addresses(Netns::Host, link.index)?.iter().map(|address| address.addr()));
     }

@@ -26,6 +26,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         networks.iter().filter_map(|network| Some((definitions::definition(network)?.vni, &network.name))).collect();
     for problem in &status.problems {
         let network = overlays.iter().find(|(vni, _)| Some(*vni) == problem.vni).map(|(_, name)| (*name).clone());
+        // A problem without a VNI is not specific to one overlay, so it is always reported.
         if coverage == Coverage::WholeHost || problem.vni.is_none() || network.is_some() {
             findings.add(Problem { network, ..problem.clone() });
         }

@@ -60,6 +60,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = unchecked_by_reason.values().sum();
+    // List the subject as "examined" only if some container was really checked.
     if broken.len() + not_broken.len() > unchecked {
         findings.note("the links, addresses and firewall rules of containers", Ok(()));
     }
@@ -67,6 +68,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         let containers = if count == 1 { "container was" } else { "containers were" };
         findings.not_examined.push(format!("network {network}: {count} {containers} not checked: {reason}"));
     }
+    // Report containers that are not isolated, because another project's plugin has ignored a key like `internal`.
     ignored_keys::examine_containers(findings, runtime, &running);
     routes::examine(findings, network, &not_broken);
     unchecked

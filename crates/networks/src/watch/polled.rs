@@ -55,6 +55,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
 
         for (daemon, reported_socket_time) in &mut daemons {
             let socket_time = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
+            // `probe` pings the daemon, and kills a daemon that does not answer in time.
             let symptom = match daemon.probe() {
                 Probe::Fine => continue,
                 Probe::Killed => "was killed",

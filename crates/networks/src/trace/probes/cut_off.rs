@@ -79,6 +79,7 @@ pub(super) fn explain(
                 );
             }
         }
+        // In cnm's Kubernetes pod network, cnm's pod adds the accept rules.
         _ if has_pod_routes(network) => {
             let all_pods = pod_routes::accepted_subnet(subnet).ok().flatten().unwrap_or(subnet);
             advice = format!("check the log of cnm's pod, or let the chain accept packets from and to {all_pods}");
@@ -107,6 +108,7 @@ fn is_by_default(cause: &Cause) -> Result<bool, Error> {
             .iter()
             .any(|dropping| dropping.chain.ends_with("-legacy")));
     };
+    // `callers` are the jumps that have led to the rule. A rule is a catch-all only if no jump has a condition.
     for caller in &rule.callers {
         if !caller.is_unconditional()? {
             return Ok(false);
@@ -122,8 +124,8 @@ pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Option<Error> {
         return None;
     }
     let chain = default_drop_chains().ok()?.into_iter().next()?.chain;
-    let msg = format!("{chain} drops by default, and the network adds no accept rules to it");
-    let advice = format!("unless your own rules accept its packets, {}", firewall_plugin_advice(network));
+    let msg = format!("{chain} drops by default, and the network adds no accept rules to that chain");
+    let advice = format!("unless your own rules accept the network's packets, {}", firewall_plugin_advice(network));
     Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice))
 }
 
@@ -136,7 +138,7 @@ fn has_accept_rules(network: &NetworkConfig, family: Family) -> bool {
 
 fn firewall_plugin_advice(network: &NetworkConfig) -> String {
     let has_file = !network.file.as_os_str().is_empty();
-    let file = if has_file { network.file.to_string_lossy() } else { "its configuration".into() };
+    let file = if has_file { network.file.to_string_lossy() } else { "the network's configuration".into() };
     format!("add {{\"type\": \"firewall\"}} to \"plugins\" in {file}, and connect the containers again")
 }
 
@@ -160,5 +162,5 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         vec![from, format!("{to} ct state established,related"), format!("{to} ct status dnat")]
     };
     let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
-    format!("to let the containers bypass it until it is reloaded: nft '{}'", commands.join("; "))
+    format!("to let the containers bypass that chain until its table is reloaded: nft '{}'", commands.join("; "))
 }
