@@ -121,6 +121,7 @@ impl<'a> Session<'a> {
             if namespace.is_host() {
                 on_host = hops;
             } else {
+                // A container may be both sender and receiver. The hops from prerouting on belong to the arrival.
                 let arrival = hops.iter().position(|hop| hop.checkpoint.hook == HookPoint::Prerouting);
                 received.extend(hops.split_off(arrival.unwrap_or(hops.len())));
                 sent.extend(hops);

@@ -47,6 +47,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
+    // If the next hop is traced, too, or the packet was not on its way out, the trace should have seen it again.
     if receiver.is_some() || !last.is_leaving() {
         let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
         return Ok(Cause::new(CauseKind::Untraced, text).with_advice(
@@ -87,6 +88,7 @@ fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u
             interfaces.push((host, bridge));
             ports.extend(veth.port);
         } else if model::is_endpoint_group(veth.group) && !has_gateway_address(host, veth) {
+            // cnm's veth must be a bridge port or, with `ptp`, have the gateway address.
             let text = format!("{}, the host's link to {}, has no bridge and no address", veth.name, container.name);
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }

@@ -21,6 +21,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     let destination = hop.checkpoint.headers.destination;
     let port = format!("port {}/{protocol}", destination.port());
 
+    // The packet was delivered locally. If its destination is not a local address, policy routing has done that.
     if !namespace.run(|| linux::is_own_address(destination.ip()))?? && namespace.link_with(destination.ip()).is_none() {
         let text = format!("policy routing {place} delivers the packet locally, but no proxy accepts it");
         return Ok(
@@ -39,6 +40,7 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
         return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {any}")));
     }
 
+    // Check that the reply has a route. The input link 0, `lo`, stands for a locally generated packet.
     let reply = Packet { from: Some((destination.ip(), 0, "lo")), ..Packet::to(hop.checkpoint.headers.source.ip()) };
     if namespace.routing_table()?.route(reply)?.is_none() {
         return Ok(Cause { is_for_reply: true, ..routing::explain_refusal(namespace, reply, namespace)? });
