@@ -82,6 +82,7 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let owner = call::owner(request);
         let verbs = verbs(&driver, ipam.as_ref()).with_request(request);
 
+        // A Kubernetes pod must not start before its NetworkPolicies apply. `pod` is `None` for other containers.
         let pod = NewPod::prepare(request, &owner)?;
         let result = verbs.add(&mut linux, &owner, path)?;
         if let Some(pod) = pod
@@ -96,12 +97,14 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
+        // `opened` is an error if `CNI_NETNS` wrongly names the host's namespace. DEL then continues without a sandbox.
         let (sandbox, opened) = call::remaining_sandbox(request, D::ISOLATION);
         let (mut linux, driver) = open::<D>(request, sandbox)?;
         let mut failures = Failures::default();
         failures.add(opened);
 
         let owner = call::owner(request);
+        // The MAC address is a placeholder: this call only asks whether the driver creates a link.
         let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
         // The lock keeps a concurrent repair from restoring what this DEL deletes. Continue even if the lock cannot be
         // taken: a repair that hangs must not block the removal of a container.

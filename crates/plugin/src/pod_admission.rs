@@ -70,6 +70,7 @@ impl NewPod {
     }
 
     fn has_policy(&self) -> bool {
+        // If the marker file cannot be examined, assume a policy, so that the pod does not start unprotected.
         Path::new(NAMESPACES).join(&self.namespace).try_exists().unwrap_or(true)
     }
 

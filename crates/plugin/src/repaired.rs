@@ -81,6 +81,7 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
             if !name.starts_with(&OwnerTag::network_hash(network)) {
                 continue;
             }
+            // Strip the extension `TEMPORARY`, so that a half-written file is cleaned up, too.
             let path = directory.join(name).with_extension("");
             if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
                 failures.add(execute(kernel, network, &path));
