@@ -145,6 +145,7 @@ pub(crate) fn apply(kernel: &mut Linux, changes: &[Change]) -> anyhow::Result<us
 /// Finds or creates the tunnel device that `mode` needs, and deletes another mode's device. A new device is down.
 /// `address` is this node's underlay address. Only a VXLAN device uses `address`, `port` and `mac`.
 pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16, mac: Mac) -> anyhow::Result<Link> {
+    // `underlay: 0` binds the device to no interface, and `group: None` means no multicast group.
     let vxlan = Vxlan { vni: VNI, port, local: address, group: None, underlay: 0, learning: false };
     let (kind, mac, unused_device) = match mode {
         Mode::Wireguard => (LinkKind::Other("wireguard".into()), None, VXLAN),

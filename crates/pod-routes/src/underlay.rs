@@ -31,7 +31,7 @@ impl PodCidrOverlap {
     /// Returns the warning for a `podCIDR` that lies inside a larger LAN. cnm accepts such a `podCIDR` if the node
     /// already uses it.
     pub(crate) fn to_warning(&self) -> Problem {
-        Problem::warning(self.message(), "keep other machines out of the cluster's --cluster-cidr")
+        Problem::warning(self.message(), "give no machine in that network an address within --cluster-cidr")
     }
 
     /// Returns the error for a `podCIDR` that is in use although it overlaps the nodes' network. cnm keeps the
