@@ -72,6 +72,7 @@ impl Forwarding {
 
 fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
     let Ok(sandbox) = Sandbox::open(&pod.netns) else { return false };
+    // The 0 is the identifier of the ICMP echo request.
     let replies = sandbox.run(|| ping_all(pod.address, once(destination), 0, SMALLEST));
     matches!(replies, Ok(Ok(replied)) if !replied.is_empty())
 }
