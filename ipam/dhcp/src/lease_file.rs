@@ -143,6 +143,7 @@ impl Lease {
             state: file.state,
             binding: Binding { address: file.address, options: file.received },
             server: Server { ip: file.server, mac: parse_mac(&file.server_mac)? },
+            // `now()` counts seconds since the boot. A lease cannot have started in the future.
             since: since.min(now()),
             has_changed: file.changed,
             former: file.former.map(|SavedFormer { address, received, routes }| FormerConfig {
