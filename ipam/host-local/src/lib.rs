@@ -271,6 +271,7 @@ impl Plugin for HostLocal {
         // administrator's note.
         store.retain(&mut |reservation, _| match reservation {
             Reservation::Incomplete => false,
+            // Old versions of the reference plugin store no interface name.
             Reservation::Container { id, ifname: "" } => valid_ids.contains(id),
             Reservation::Container { id, ifname } => valid.contains(&(id, ifname)),
             Reservation::Other => true,
@@ -292,6 +293,7 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
+    // `find_holder` detects addresses that are in use without a reservation. Only ADD and STATUS replace this stub.
     Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
 }
 

@@ -131,6 +131,7 @@ impl<F: FileSystem> Store<F> {
                 return self.delete(address).map(|()| None);
             }
             match reservation {
+                // A half-written file reserves nothing.
                 Reservation::Incomplete => return Ok(None),
                 Reservation::Container { .. } => oldest = oldest.min(modified),
                 Reservation::Other => {}
