@@ -101,7 +101,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Unsubscribes from the networks for which `keeps` is false, unless their first container is being connected.
+    /// Unsubscribes from each network that `keeps` rejects, unless the network's first container is being connected.
     pub(super) fn retain(&mut self, members: &mut Members, keeps: impl Fn(Vni, &Subscription) -> bool) {
         self.networks.retain(|vni, network| {
             let stays = keeps(*vni, network) || (network.is_visitor && network.gossip.age() < VISIT_TIME);

@@ -52,7 +52,7 @@ struct Prober {
     targets: BTreeSet<SocketAddr>,
     /// The closed ports, each with the number of unanswered probes since the port last replied with RST.
     closed: BTreeMap<SocketAddr, u8>,
-    /// The ports whose last probe the firewall of this host has refused.
+    /// The ports that cannot be probed: this host's firewall has refused the last probe.
     blocked: BTreeSet<SocketAddr>,
 }
 

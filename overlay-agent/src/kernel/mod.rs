@@ -122,7 +122,7 @@ impl OverlayTables {
     /// Reads the networks of this host, and makes the entries for other hosts equal to `remote`.
     ///
     /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts
-    /// VXLAN packets from the hosts to which that control plane's FDB entries flood broadcasts.
+    /// VXLAN packets from the hosts in the VXLAN device's flood list, which that control plane maintains.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;

@@ -75,7 +75,7 @@ impl Device {
         }
 
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
-        // Delete the WireGuard addresses that belong to an earlier id of this host.
+        // The WireGuard address is derived from the host's id. Delete the addresses of earlier ids.
         let old = addresses.iter().filter(|net| **net != self.address && is_tunnel_address(net.addr()));
         changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::without_dad(*net))));
         if !addresses.contains(&self.address) {
@@ -118,7 +118,7 @@ impl Device {
     }
 
     /// Sends a packet to each peer that has a keepalive, so that the peer learns this host's current address. Switching
-    /// the keepalive off and on triggers the packet.
+    /// the keepalive off (0 seconds) and on triggers the packet.
     pub(super) fn greet(&mut self, peers: &BTreeMap<PublicKey, Peer>) -> Result<(), KernelError> {
         let connected: Vec<(PublicKey, u16)> = peers.iter().map(|(key, peer)| (*key, peer.keepalive)).collect();
         self.set_keepalive(connected.iter().map(|(key, _)| (*key, 0)))?;
