@@ -73,6 +73,7 @@ A card with a driver for DPDK stays where it is, and with DPDKMode: true every d
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
         if self.ipam.is_some() {
+            // The addresses belong to `interfaces[0]`, the only interface in the result.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         }
         let endpoint = match &self.ipam {
