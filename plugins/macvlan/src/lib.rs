@@ -120,6 +120,7 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             // because a macvlan, unlike a bridge port, passes frames immediately.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
+                // Add the addresses of the host's own macvlan, and the host's routes to the container.
                 host_access::complete(&mut join, &self.host_link(), owner, &self.host_addresses, &result.ips)?;
             }
         } else {
