@@ -170,6 +170,7 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
                 let handling = if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable };
                 handling.report(error)?;
             }
+            // The `hostIP` is 0.0.0.0 or unset: publish the port at all addresses of the host.
             _ => ports.push(PublishedPort { host: None, ..port.clone() }),
         }
     }
