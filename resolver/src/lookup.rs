@@ -22,6 +22,7 @@ pub(crate) enum Lookup {
 
 /// Looks up a query in the networks of a container. The first network that has the name decides.
 pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
+    // Forward dynamic updates and other messages that are not ordinary queries of the class IN.
     if !query.is_standard() {
         return Lookup::Unknown;
     }
