@@ -39,7 +39,7 @@ impl PortEntry<'_> {
     }
 }
 
-/// The number of consecutive ports from which [`port_rows`] shows them as a range in one row.
+/// [`port_rows`] shows consecutive ports as a range in one row if there are at least this many.
 const MIN_RANGE: usize = 17;
 
 /// Returns the ingress ports in the status of `overlay-agent`.
@@ -49,6 +49,7 @@ pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
         port: format!("{port}/{}", protocol_name(protocol)),
         containers,
     };
+    // `""`: add no remark, such as "drained", to the containers' names.
     containers_by_port(status, |_, _| "").into_iter().map(port).collect()
 }
 

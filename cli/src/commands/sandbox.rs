@@ -63,6 +63,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
         io::ErrorKind::NotFound => missing(),
         _ => Error::new(Code::InvalidNetns, format!("cannot remove sandbox {name}: {error}")),
     })?;
+    // Delete the sandbox's DNS files in `/etc/netns`.
     name_files::update(runtime, &sandbox.path, []);
     let stale = endpoints_json(&connected);
     let text = format!("{}\n", style.green(&format!("removed sandbox {name}")));
@@ -73,6 +74,7 @@ pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: S
 pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let names = named_netns::list()
         .map_err(|error| Error::new(Code::InvalidNetns, format!("cannot read {}: {error}", named_netns::DIRECTORY)))?;
+    // `None` if the user is not root and cannot read the attachments. The table then shows `?`.
     let attachments = runtime.readable_attachments()?;
 
     let mut rows = Vec::new();

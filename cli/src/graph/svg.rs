@@ -31,7 +31,7 @@ const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bol
     path{fill:none;stroke:#818b98}.member{stroke:#0969da}.broken{stroke:#b42318;stroke-width:2}\
     path.broken{stroke-dasharray:6 4}";
 
-/// A CSS class from [`STYLE`], and a line of text.
+/// A CSS class from [`STYLE`] (`""` for plain text), and a line of text.
 type Line = (&'static str, String);
 
 /// The picture before its layout.
@@ -115,6 +115,7 @@ impl Picture {
 
         let mut body = paths.0;
         for (node, class, lines) in &self.boxes {
+            // `false` leaves out the free space around the box.
             let corner = self.graph.pos(*node).bbox(false).0;
             let size = self.graph.pos(*node).size(false);
             let broken = if lines.iter().any(|(class, _)| *class == "problem") { " broken" } else { "" };
@@ -203,6 +204,7 @@ fn network_lines(network: &GraphNetwork) -> Vec<Line> {
 
 fn interface_lines(container: &Container) -> impl Iterator<Item = Line> {
     let details = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
+    // Pass an empty name and skip its line: the container's box already has a title.
     lines_of("", details, &container.problems).into_iter().skip(1)
 }
 
