@@ -69,6 +69,7 @@ impl DnsServer for HostDns {
         let name = &entry.owner.network;
         let directory = Directory::lock()?;
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
+        // Take over the names from podman's dnsmasq, which is stopped below.
         dnsmasq::names(name).iter().for_each(|line| file.add_foreign(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
@@ -94,6 +95,7 @@ impl DnsServer for HostDns {
 
     fn compare(&mut self, entry: &DnsEntry) -> Result<Option<String>, KernelError> {
         let DnsEntry { owner, names, .. } = entry;
+        // A container that podman's dnsmasq still serves needs no entry in cnm's files.
         if dnsmasq::serves(&owner.network, &entry.addresses) {
             return Ok(None);
         }
@@ -176,6 +178,7 @@ pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
         return Ok(());
     }
 
+    // `None`: the namespace's cookie is not known here.
     let sandbox = SandboxFile::new(path, None, file_name(&owner.network));
     let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
     directory.write_sandbox(&tag, &SandboxFile { has_own_resolver: true, ..sandbox })?;
