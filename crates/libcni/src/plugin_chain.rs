@@ -25,7 +25,7 @@ pub enum IfnameState {
     Taken,
 }
 
-/// The plugins of a network, and the attachment for which they are called.
+/// Calls a network's plugins for one attachment.
 pub struct PluginChain<'a> {
     runtime: &'a Runtime,
     network: &'a NetworkConfig,
@@ -103,7 +103,8 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // Docker's driver has chosen the addresses of a starting container, and has recorded their holder, before ADD.
+        // `STARTING_UNTIL` means that Docker is starting the container. cnm's Docker driver has then already chosen the
+        // addresses, and has recorded that they belong to this container.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
@@ -218,6 +219,8 @@ pub fn attach(
     attachment: &Attachment,
     ifname_state: IfnameState,
 ) -> Result<Object, Error> {
+    // Prefer cnm's plugins in `CNI_PATH` if the network has keys that only cnm supports. Fail if another project's
+    // plugin would still run, and ignore such a key.
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
 
@@ -248,6 +251,7 @@ pub fn attach(
 /// If a plugin fails. The attachment's file is then kept, so that DEL can be repeated.
 pub fn detach(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let network = network_of(runtime, attachment)?;
+    // Order `CNI_PATH` so that DEL reaches the plugins that have connected the container.
     let runtime = &runtime.for_detaching(&network, attachment);
     let chain = PluginChain::new(runtime, &network, attachment)?;
     let errors = chain.del(&network.plugins, chain.saved_result().as_ref());

@@ -81,6 +81,7 @@ impl Runtime {
             .iter()
             .position(|directory| kinds.iter().all(|kind| self.is_own_program(&Path::new(directory).join(kind))))?;
 
+        // Another project's IPAM plugin must not shadow cnm's either.
         if let Some(ipam) = network.ipam()
             && let Some(kind) = ipam.name()
         {

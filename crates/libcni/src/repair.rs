@@ -58,6 +58,7 @@ pub fn repair(
     attachment: &Attachment,
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
+    // Remember the attachment's file, to detect a concurrent DEL or ADD further down.
     let saved = runtime.cache.read_again(attachment);
     let endpoint = locator.locate(attachment);
     let mode = match (endpoint.netns_state, endpoint.link_state) {
@@ -73,6 +74,7 @@ pub fn repair(
     };
 
     let mut network = network_of(runtime, attachment)?;
+    // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
     let runtime = &runtime.for_network(&network);
     let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
     // `cnm repair --watch` (`HostOnly`) can race with DEL, and restore rules that DEL has just removed. cnm's main
@@ -97,6 +99,7 @@ pub fn repair(
     let saved_value = setting_of(&network);
     let certainty = runtime.update_published_ports(&mut network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
+        // Save the value, so that it stays in force if the network's file becomes unreadable.
         record_applied_value(&network, saved_value.as_ref());
     }
     put_firewall_before_portmap(&mut network);
@@ -127,6 +130,8 @@ pub fn repair(
         // - It is cnm's, but another project's plugin has connected the container.
         // - It is another project's, and has a third-party IPAM plugin. A repair never calls such an IPAM plugin, and
         //   only cnm's plugins can be told to leave out that call.
+        //
+        // Skip all plugins if `netns` is empty, which means that ADD's path may lead to another container by now.
         let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());

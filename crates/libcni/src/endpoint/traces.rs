@@ -17,7 +17,7 @@ use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
 use crate::cache::Attachment;
 use crate::configuration::saved_plugin_kinds;
 
-/// The facts by which a container's link can be recognised, taken from the saved configuration and result of its ADD.
+/// The facts that identify a container's link, taken from the saved configuration and result of its ADD.
 pub(super) struct Traces<'a> {
     attachment: &'a Attachment,
     /// The MAC address of the container's interface, according to the saved result.
@@ -91,6 +91,7 @@ impl<'a> Traces<'a> {
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
+        // An ifindex is unique only within one namespace, so check that the host's link points back to `link`.
         let host_end = host_end.filter(|host_end| host_end.parent == link.index && host_end.parent_netns == id);
         let link = host_end.as_ref().unwrap_or(link);
         Ok((self.needs_link || self.had_veth) && OwnerTag::read(&link.alias).is_some() && !self.has_mark(link))
