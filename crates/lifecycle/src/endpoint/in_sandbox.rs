@@ -24,6 +24,7 @@ use crate::session::Session;
 
 /// Sets a new link's alias, so that the alias names the attachment (`owner`). Deletes the link if that fails.
 pub(super) fn set_alias(session: &mut Session<'_>, owner: &Owner, spec: &LinkSpec, index: u32) -> Result<(), Error> {
+    // `&[]`: this alias lists no IP addresses.
     let set = session.apply(Netns::Sandbox, Change::Alias(LinkName::Index(index), owner.alias(&[])));
     set.map_err(|cause| after_cleanup(cause.into(), delete_in_sandbox(session.kernel, owner, spec).map(drop)))
 }
@@ -70,12 +71,14 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
     }
     let tag = owner.tag();
     let mut links = Vec::new();
+    // A killed ADD may have left the link under the temporary name that it had at creation.
     for name in [spec.name.clone(), owner.temporary_link()] {
         links.extend(kernel.link(Netns::Sandbox, &LinkName::Name(name))?);
     }
     // Accept a link without cnm's alias, too: it comes from a reference plugin, or from an ADD that was killed.
     links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_none_or(|other| other == tag));
     if links.is_empty() {
+        // The master index 0 selects all links.
         links = kernel.links(Netns::Sandbox, 0)?;
         links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_some_and(|other| other == tag));
     }
@@ -105,6 +108,7 @@ fn delete_selected_in_other_netns(
     is_garbage: &dyn Fn(&Link) -> bool,
 ) -> Result<(), Error> {
     let mut changes = Vec::new();
+    // `visit` always returns false, because true would end the search at the first link.
     let mut visit = |other: &OtherNetns| {
         if is_garbage(&other.link) {
             changes.push(Change::DeleteInOtherNetns(other.netns_id, other.link.index));

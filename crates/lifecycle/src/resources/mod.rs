@@ -56,6 +56,7 @@ pub(crate) fn create_all(session: &mut Session<'_>, resources: &[Resource]) -> R
             Resource::Dns(entry) => dns::add(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::create(session, entries)?,
             Resource::OnlyLoopbackAddresses => loopback::refuse_other_addresses(session)?,
+            // `OnlyLoopbackLink` creates nothing: it is a condition that CHECK tests.
             Resource::Firewall(_) | Resource::OnlyLoopbackLink => {}
         }
     }

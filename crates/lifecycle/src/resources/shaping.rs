@@ -27,6 +27,7 @@ const UNLIMITED_QUEUE: u32 = 1_500_000;
 
 /// Sets the rate limits of an attachment. A repeated ADD replaces the earlier limits.
 pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), Error> {
+    // Send the session's queued changes first, because the code below uses the kernel directly.
     session.flush()?;
     let kernel = &mut *session.kernel;
     let port = find_port(kernel, shaping)?;
@@ -83,6 +84,7 @@ fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> 
     let at = |link: u32| move |traffic: QdiscChange| Change::Qdisc(LinkName::Index(link), traffic);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
+        // The alias names the attachment, and lists no IP addresses (`&[]`).
         let alias = shaping.owner.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
         changes

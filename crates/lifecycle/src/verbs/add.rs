@@ -23,6 +23,7 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         let endpoint = driver.endpoint(owner, kernel.random_mac());
         let network = driver.network();
+        // `state` caches links and queues netlink changes. A `Session` only borrows `state` and `kernel`.
         let mut state = CallState::default();
 
         let link = endpoint::create(kernel, &mut state, &network, owner, endpoint.link.as_ref())?;
@@ -79,6 +80,8 @@ impl<D: Driver> PendingAdd<'_, D> {
             // Set the alias before creating any firewall rule: DEL derives the rules to delete from the addresses in
             // the alias.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
+            // The alias also lists the network's links that cnm has not created, such as an administrator's bridge, so
+            // that a repair never recreates them. `""` is the link's previous alias: a new link has none.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
@@ -95,11 +98,14 @@ impl<D: Driver> PendingAdd<'_, D> {
         resources::create_all(&mut session, &link_resources)?;
 
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
+        // The configuration may name an interface by an altname, but firewall rules match only the primary name.
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, owner, &intents)?;
 
+        // `install` needed `kernel`, which ended the first session's borrow. Continue with the same `state`.
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &owner.network, network.lifetime, &join.network)?;
+        // The container may already have another network's default route, so choose metrics that do not collide.
         route::set_default_metrics(&mut session, self.request, &mut join.endpoint)?;
         resources::create_all(&mut session, &join.endpoint)?;
 
@@ -110,6 +116,7 @@ impl<D: Driver> PendingAdd<'_, D> {
             announce(&mut session, name, &join.result)?;
         }
 
+        // Add the interfaces' actual MAC addresses and MTUs to the result.
         report::complete(&mut session, join, sandbox)
     }
 }

@@ -107,6 +107,7 @@ pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Ow
             && link.name.starts_with("bwp")
             && link.mac.is_none_or(|mac| !keep.contains(&mac))
     };
+    // The master index 0 selects all links.
     let links = kernel.links(Netns::Host, 0)?;
     delete_links_of_network(kernel, network, &links.iter().filter(|link| is_garbage(link)).collect::<Vec<_>>())
 }
