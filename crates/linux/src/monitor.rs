@@ -31,7 +31,7 @@ const ROUTE_HEADER: usize = 12;
 const NETCONF_HEADER: usize = 4;
 const NETCONFA_IFINDEX: u16 = 1;
 const NETCONFA_FORWARDING: u16 = 2;
-/// The pseudo link index by which notifications refer to the sysctls for all interfaces, such as `net.ipv4.conf.all`.
+/// The pseudo link index of the sysctls for all interfaces, such as `net.ipv4.conf.all`.
 const NETCONFA_IFINDEX_ALL: u32 = u32::MAX;
 
 /// A change of the host's network configuration.
@@ -80,6 +80,7 @@ impl HostMonitor {
     pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
         let mut changes = Vec::new();
         loop {
+            // `received` says whether a datagram was queued.
             let received = self.0.receive_now(|message| {
                 changes.extend(parse(&message));
                 true
@@ -120,6 +121,7 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         // A new link is reported with all bits of `ifi_change` set. It has not gone down.
         RTM_NEWLINK if number_at(IFI_CHANGE) == Some(u32::MAX) => None,
         RTM_NEWLINK => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
+        // Ignore link-local addresses.
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(IFA_SCOPE) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
         RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),

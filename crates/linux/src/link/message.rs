@@ -38,7 +38,8 @@ const DEVCONF_DISABLE_IPV6: usize = 26;
 /// Omits the packet counters, which are the largest part of a reply.
 const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
 
-/// `struct ifinfomsg`. `change` is the mask of the `IFF_*` flags that the message sets.
+/// `struct ifinfomsg`. `change` is the mask of the `IFF_*` flags that the message sets. A `family` or `index` of 0
+/// means unspecified.
 pub(super) fn header(family: u8, index: u32, flags: u32, change: u32) -> [u8; HEADER] {
     let mut bytes = [0; HEADER];
     bytes[0] = family;
@@ -72,6 +73,7 @@ pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references:
     if spec.peer.is_some() {
         one_queue(batch);
     }
+    // The request is sent in the parent's namespace. Name the sandbox if the link belongs there instead.
     if spec.netns != spec.requested_in() {
         batch.u32(IFLA_NET_NS_FD, references.sandbox.unwrap_or(-1).cast_unsigned());
     }

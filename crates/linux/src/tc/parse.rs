@@ -131,6 +131,7 @@ fn key(bytes: &[u8]) -> U32Key {
 
 /// Returns the index of the link to which the first action redirects packets.
 fn redirect(actions: &[u8]) -> Option<u32> {
+    // The attribute type of an action is its position in the list, starting at 1.
     let action = Attributes::inside(Attributes::inside(actions).find(1)?);
     let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
     let mirred = action.find(TCA_ACT_KIND).map(read_text).as_deref() == Some("mirred");
