@@ -1,6 +1,6 @@
 //! Settings of a link for the plugin `tuning`, and the file with the previous settings that DEL restores.
 //!
-//! The file has the format of the reference plugin, with one more key, `cnm`, by which GC recognises the file's
+//! The file has the format of the reference plugin, with one more key, `cnm`, which lets GC recognise the file's
 //! network. The reference plugin ignores that key.
 
 use cni::Error;
