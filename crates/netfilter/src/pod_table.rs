@@ -143,6 +143,7 @@ impl PodTable {
         steps.extend(chains.iter().flat_map(Chain::create));
         self.nft.commit(&steps)?;
         self.written = Some(rules.clone());
+        // Rewriting all chains counts as one change.
         Ok(count + 1)
     }
 
@@ -208,6 +209,7 @@ impl PodRules {
             // The pods' forwarded packets do not pass the input hook, so the filter does not slow them down.
             let (name, point) =
                 if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
+            // The VNI is the upper 24 bits of a 32-bit word in the VXLAN header.
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
             let jump = packets
                 .verdict(Verdict::Goto(SENDERS.into()))

@@ -53,6 +53,8 @@ pub(crate) fn delete_misdirected(
 /// Deletes connections that were redirected to ports which are no longer published.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete(deleted, &mut |redirection, flow| {
+        // `reply_source` is the destination after DNAT, and `to` is the address before DNAT. Keep connections that
+        // address the container directly.
         Ok(redirection.target == flow.reply_source && flow.to != flow.reply_source.0)
     })
 }

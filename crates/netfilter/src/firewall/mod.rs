@@ -69,8 +69,11 @@ impl Firewall for HostFirewall {
     }
 
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
+        // Convert cnm's tables first if an earlier release has created them.
         self.upgrade()?;
+        // `install_intents` refills this queue with the subnets and interfaces that `add_to_zones` passes to firewalld.
         self.planned_members.clear();
+        // Replace `ForwardingBackend::Auto` with the host's preferred backend.
         let intents = &self.with_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
@@ -192,6 +195,7 @@ impl Firewall for HostFirewall {
                 if let Some(nft) = &mut nft {
                     errors.add(nft.once_per_generation("upgrade", upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
+                    // Complete this network's pending removals from firewalld's zones.
                     errors.add(zones::remove_leaving(nft, network));
                     errors.add(reference::remove_invalid(nft, network, &tags));
                 }
@@ -251,6 +255,7 @@ impl HostFirewall {
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
+        // Even if iptables masquerades, nftables rules drop invalid packets and clamp the TCP MSS.
         self.install_filter_beside_iptables(owner, intents);
         masquerade::install(self.nft()?, owner, &masqueraded)
     }

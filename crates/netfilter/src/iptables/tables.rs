@@ -98,6 +98,7 @@ impl<'a> Tables<'a> {
             } else if let Some(name) = word.strip_prefix(':') {
                 chains.push(SavedChain { table, name, policy: second });
             } else if word == "-A" {
+                // `iptables-save` prints no handles, so 0 is a placeholder.
                 rules.push((table, ListedRule { chain: second.to_owned(), handle: 0, rule: Rule::parse(third) }));
             }
         }
@@ -186,6 +187,7 @@ impl<'a> Tables<'a> {
         let mut checked = HashSet::new();
         for RequiredRule { table, chain, place, rule } in rules {
             for name in [Some(&*chain), rule.jump()].into_iter().flatten() {
+                // Built-in chains like `FORWARD` have a hook, and need no `CreateChain`.
                 let is_new = hook(table, name).is_none() && checked.insert((table, name.to_owned()));
                 if is_new && !self.has_chain(table, name)? {
                     changes.push(Change::CreateChain(table, name.to_owned()));
@@ -352,6 +354,8 @@ pub(crate) fn find_programs(
         chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
     });
     let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
+    // The two replies say whether `iptables-nft` has the object for IPv4 and for IPv6. `with_rules` adds
+    // `iptables-legacy` if that variant has the table.
     Ok(with_rules([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
 }
 

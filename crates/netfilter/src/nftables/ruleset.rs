@@ -231,6 +231,7 @@ pub(crate) fn find_conflicts(
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
         for chain_owner in chain_owners.iter().filter(|chain_owner| !contradicting.contains(chain_owner)) {
+            // Only the id is needed, so pass no interface (`""`) and no address.
             let holder = RuleOwner::of_comment(&chain_owner.comment, "", None).map(|holder| holder.id);
             conflicts.push(RuleConflict { error: error.clone(), holder });
         }
@@ -351,6 +352,7 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
+    // A process that runs GC for many networks can skip this search while the ruleset is unchanged.
     nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
 }
 
@@ -449,6 +451,7 @@ fn plan_deletion(
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
     chains.truncate(MAX_STEPS);
+    // Derive from the chains which accept rules cnm has added to other programs' firewalls.
     let accepts = records::accepts(&chains);
     let snapshot = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
 

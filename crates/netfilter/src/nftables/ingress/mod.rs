@@ -57,6 +57,7 @@ pub(super) static LOCAL_PORTS_BASE: Base = Base {
             // hairpin NAT rules that the client has connected to an address of the host.
             let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
+            // iptables does DNAT at priority -100.
             Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
         };
         vec![chain("ingress-ports-prerouting", HookPoint::Prerouting), chain("ingress-ports-output", HookPoint::Output)]
@@ -71,6 +72,7 @@ static RETRIED4: Set = retried("ingress_retried4", &[DataType::Ipv4, DataType::P
 static RETRIED6: Set = retried("ingress_retried6", &[DataType::Ipv6, DataType::Port]);
 
 const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
+    // Elements expire after 10 seconds.
     Set { value: Value::Timeout(10), ..set(name, key) }
 }
 
@@ -88,6 +90,7 @@ static RETRY_BASE: Base = Base {
             // Match every connection with DNAT, not only cnm's: until `overlay-agent` learns of a new container,
             // Docker's own DNAT rule redirects the port.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
+            // `once` matches only if the client is not in the set `retried` yet, and adds the client to it.
             let first = refused.family(family).once(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
         };

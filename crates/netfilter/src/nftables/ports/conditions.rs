@@ -32,6 +32,7 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
 
     let chain = format!("inet cnm {}", chain_name(&owner.tag()));
     let mut script = format!("add chain {chain}\nflush chain {chain}\n");
+    // Delete the jumps of an earlier ADD, so that they are not duplicated.
     for handle in jump_handles(nft, &owner.tag())? {
         script.push_str(&format!("delete rule inet cnm {CONDITIONAL} handle {handle}\n"));
     }
@@ -67,7 +68,7 @@ fn rules(owner: &Owner, publication: &Publication) -> String {
         ));
     }
 
-    // Replace line breaks and semicolons, by which a condition could inject another command into the nft script.
+    // Replace line breaks and semicolons, so that a condition cannot inject another command into the nft script.
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
     let comment = owner.comment();
     text.push_str(&format!(
