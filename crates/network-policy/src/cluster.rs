@@ -121,6 +121,7 @@ impl Cluster {
         if namespace.labels != labels {
             namespace.labels = labels;
             self.changed_addresses.extend(namespace.pods.values().flat_map(|pod| &pod.addresses));
+            // Include this node's sandboxes, because the API may not list their addresses yet.
             self.changed_addresses.extend(self.local_addresses.keys());
         }
     }
@@ -238,6 +239,7 @@ impl Cluster {
 
     pub(crate) fn find_pod(&self, id: &PodId) -> Option<&Pod> {
         let pod = self.namespaces.get(&id.name.namespace)?.pods.get(&id.name.name)?;
+        // Old runtimes do not pass the pod's UID. The name alone must then identify the pod.
         (pod.is_on_this_node && (id.uid.is_empty() || id.uid == pod.id.uid)).then_some(pod)
     }
 
