@@ -31,6 +31,7 @@ impl Listener {
 
     fn from_connection(connection: &io::Result<UnixStream>) -> Self {
         match connection {
+            // `peer` returns the daemon's PID. `&[]` accepts a process with any command line.
             Ok(stream) => Self::Running(peer(stream).and_then(|id| RunningProcess::open(id, &[]))),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Killed,
             Err(_) => Self::Absent,

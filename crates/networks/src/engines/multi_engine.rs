@@ -30,6 +30,7 @@ pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 /// Returns "podman", "Docker" or "cnm" if that program also defines the overlay `network` on this host. The program
 /// that `network` itself comes from does not count.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
+    // Only an overlay that uses `overlay-agent` has a `definition`: the settings that all its hosts share.
     if definition(network).is_none() {
         return Ok(None);
     }
@@ -82,6 +83,7 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
     let here = network_wide_keys(new)?;
     let there = network_wide_keys(existing)?;
     let settings = definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
+    // The two strings are words for the error message: what an entry is called, and the value of a missing entry.
     let difference = settings.or_else(|| Difference::of_maps("key", "not set", &here, &there));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };

@@ -87,6 +87,7 @@ impl NewNetwork {
     /// Returns the plugins that run after the main plugin, in the order of their calls.
     fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
         let mut plugins = Vec::new();
+        // Ports can be published only if the host routes the containers' packets.
         if self.driver.has_ports() {
             let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
             if options.keys.get("ingress") == Some(&json!(true)) {
@@ -132,6 +133,7 @@ impl NewNetwork {
         for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode isolated needs an internal network"));
+                // Name the option as the user has typed it. `None`: it does not come from `--interface-name`.
                 return Err(options::name_option(error.with_details("add --internal"), &self.options, None));
             }
         }
@@ -185,6 +187,7 @@ impl NewNetwork {
         if self.internal && can_be_internal && !options.keys.contains_key("master") {
             set("internal", json!(true));
         }
+        // An ipvlan interface always has its parent's MAC address.
         let has_mac = self.driver != Driver::Ipvlan;
         set("capabilities", if has_mac { json!({"ips": true, "mac": true}) } else { json!({"ips": true}) });
 

@@ -195,6 +195,7 @@ impl NewNetwork {
                 return refuse("is the gateway of a host", advice);
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
+            // `has_ports` means that this host routes the containers' packets, and so has the gateway address.
             if self.driver != Driver::Overlay && self.driver.has_ports() && gateway == Some(*address) {
                 return refuse("is the gateway, which this host has", "choose another --gateway");
             }
@@ -215,6 +216,7 @@ impl NewSubnet {
     /// Returns `option`, the prefix length of each host's range in an overlay, if this subnet can be divided into such
     /// ranges. Returns `None` if it cannot, or if the subnet has an `--ip-range`.
     fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
+        // A host's range must be smaller than the subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         option.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
@@ -256,6 +258,7 @@ impl Conflist {
         }
 
         for (key, value) in options {
+            // Record the option as the user has typed it.
             self.json["args"][IPAM_OPTIONS][key] = json!(value);
             // The configuration of an `IpamDriver::Plugin` was built from these options, so it has them already.
             // Setting the option `routes` again would overwrite the default routes that cnm has added.

@@ -105,6 +105,7 @@ impl HostRouting<'_> {
     fn examine_forwarding(&mut self, routed: &RoutedAddress<'_>) -> Result<Option<Error>, Error> {
         let address = routed.address.addr();
         let device = routed.device;
+        // `outside` stands for the Internet: normally, only the default route matches this address.
         let outside = outside_address(Family::of(address));
         let packet = Packet { to: outside, from: Some((address, device.index, &device.name)), mark: 0 };
         let Some(route) = self.table.route(packet)? else {

@@ -80,6 +80,7 @@ pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str)
 /// Returns the network with this name or id. If there is none, the error may suggest `cnm network create`, so commands
 /// that remove a network call [`network`] instead.
 pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
+    // Do not suggest a name that `cnm network create` would refuse: `default` (`PREDEFINED`), or an invalid name.
     if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);
     }

@@ -152,6 +152,7 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     let mut subnets = subnets_of(&networks);
     let mut host = Linux::open(None)?;
     for rule in &rules {
+        // A rule's destination may be a container subnet that cnm does not know, like Nomad's while no container runs.
         subnets.extend(rule.possible_subnet(&mut host)?);
     }
     let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
@@ -182,6 +183,7 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
 /// need a ufw rule, and the networks whose own `acceptPublishedPorts` would admit all clients.
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
+    // A port needs no advice if a ufw rule already admits some or all clients to it.
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.decides_about(port, subnet))));
 
     let mut text = String::from(
@@ -246,6 +248,7 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
 /// If the networks or the saved results cannot be read.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, Ports::None).cut_off;
+    // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
     Ok(cut_off.iter().map(|one| format!("the containers of {} are cut off: {}", one.network, one.error)).collect())
 }

@@ -134,9 +134,11 @@ impl<'a> Watcher<'a> {
     /// Handles the recorded events, and the periodic checks and retries that are due.
     fn run_round(&mut self, start: Instant) {
         let suspicion = self.take_suspicion(start);
+        // A link has come up, or has got an address or a default route. Failed repairs may succeed this time.
         if suspicion.has_link_improved {
             self.failures.retry_soon();
         }
+        // Uplinks belong to the whole host, so leave them alone if only one network is watched.
         if self.network.is_none() && (suspicion.has_link_improved || self.is_first_round) {
             accept_router_advertisements();
         }
@@ -176,6 +178,7 @@ impl<'a> Watcher<'a> {
         // running during the deletion. Look for their saved CNI results at once, because the thread that polls these
         // files may report them late.
         suspicion.has_new_results = self.checks_new_results;
+        // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
             Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };
         match round.run(&mut self.known_attachments) {

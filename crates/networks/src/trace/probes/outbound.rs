@@ -40,6 +40,7 @@ impl Prober<'_> {
             self.probe_family(network, &Vec::from_iter(of_family.take(CONTAINERS_PER_NETWORK)))?;
         }
 
+        // If the host routes this network but no probe was sent, say why. Judge the firewall by its rules instead.
         if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
             let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
             self.results.not_probed.push(format!("network {name}: {reason}"));
@@ -69,6 +70,7 @@ impl Prober<'_> {
             // If the container or the host has no default route, the network may be isolated on purpose. Then report it
             // only if a firewall chain's policy or catch-all rule has dropped the test packet (`is_by_default`).
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
+            // A drop by a Kubernetes NetworkPolicy is intended.
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
@@ -84,6 +86,7 @@ impl Prober<'_> {
     ) -> Result<ProbedConnection, Error> {
         let entrance = Entrance {
             device: routed.device,
+            // If the container's veth is a port of the bridge `device`, the probe enters through that port.
             port: (routed.veth.master == routed.device.index).then_some(routed.veth),
             sender: container::mac(attachment).and_then(|mac| mac.parse().ok()),
         };
