@@ -123,6 +123,7 @@ impl Client<'_> {
             _ => Stop::BeforeDelivery,
         })?;
         if let Some(arrival) = &self.arrival {
+            // The packet borrows another machine's address. Keep TCP resets and ICMP errors from reaching that machine.
             session.stop_answers_at(arrival.namespace, arrival.entrance.link());
         }
 
@@ -188,6 +189,7 @@ impl Client<'_> {
         let mut session = Session::new(self.probe.signatures());
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
+            // If the packet borrows another machine's address, `stop_for` drops the replies before they leave.
             session.watch(namespace, &|signature| arrival.map_or(Stop::Never, |at| at.stop_for(signature)))?;
         }
         if let Some(arrival) = &self.arrival {
@@ -208,6 +210,7 @@ impl Client<'_> {
         }
     }
 
+    /// Describes the parts of the packet's path that the trace cannot see.
     fn blind_spots(&self, namespaces: &[&Namespace]) -> Vec<String> {
         let source = self.probe.source.ip();
         let mut spots = Vec::new();
@@ -252,6 +255,7 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the test packet's addresses as it leaves the host. `None` if the packet does not leave.
 fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
     let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_final())?;
     let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;

@@ -111,6 +111,7 @@ impl Probe {
             Protocol::Udp => self.dns(DNS_QUERY),
             Protocol::Icmp => {
                 let id = self.id.to_be_bytes();
+                // After type, code and checksum, `id` fills the identifier and sequence number, and then the data.
                 let echo = [[self.echo_request_type(), 0, 0, 0], id, id].concat();
                 ip_packet(self.source.ip(), self.destination.ip(), self.icmp(), self.pad(echo, 0))
             }
@@ -121,6 +122,7 @@ impl Probe {
     pub(crate) fn reply_to(&self, headers: &Headers) -> Vec<u8> {
         let reversed = Self { source: headers.destination, destination: headers.source, size: 0, ..*self };
         match self.protocol {
+            // The server's sequence number is `!id`, so that the reply does not match the request's pattern.
             Protocol::Tcp => reversed.tcp(!self.id, self.id.wrapping_add(1), SYN | ACK),
             _ => reversed.dns(DNS_RESPONSE),
         }
