@@ -24,6 +24,7 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(kind)?;
+    // A call that is limited to the host must not replace the namespace path that ADD has saved for container DNS.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);
@@ -48,6 +49,7 @@ const OVERLAY_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// If the agent does not run, or does not answer within five seconds.
 pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
+    // The agent listens on the second socket if it runs in a Kubernetes pod.
     let stream = UnixStream::connect(OVERLAY_AGENT_SOCKET)
         .or_else(|error| UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).map_err(|_| error))?;
     let response = socket::ask(&stream, request, Framing::Line, OVERLAY_AGENT_TIMEOUT)?;
@@ -133,7 +135,7 @@ pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }
 
-/// Changes the code of an internal error to 50, by which STATUS says that ADD would fail.
+/// Changes the code of an internal error to 50. In a response to STATUS, that code means that ADD would fail.
 pub(crate) fn unavailable(error: Error) -> Error {
     match error.code {
         Code::Internal => Error { code: Code::NotAvailable, ..error },

@@ -254,6 +254,7 @@ impl Ipam for Delegate<'_> {
 /// not known: then the file is executed, which also works.
 fn is_own_executable(program: &Metadata) -> bool {
     let Some(executable) = own_path() else { return false };
+    // `copy_identity` is a file's size and modification time.
     fs::metadata(executable).is_ok_and(|metadata| copy_identity(&metadata) == copy_identity(program))
 }
 
