@@ -40,6 +40,7 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
     // Discard the previous subnets if they lack this node's podCIDR: the node may have joined another cluster.
     let is_same_cluster = previous.iter().any(|subnet| subnet.contains(&local.pod_cidrs[0]));
     let mut subnets = if is_same_cluster { previous } else { Vec::new() };
+    // Drop previous subnets that overlap the nodes' own networks (`underlay`).
     subnets.retain(|subnet| underlay.find_overlap(*subnet).is_none());
 
     for node in nodes.values() {
