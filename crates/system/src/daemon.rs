@@ -129,6 +129,7 @@ pub(crate) fn detach() -> io::Result<()> {
     // Ignore errors: only a privileged process may lower its OOM score.
     let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
         .and_then(|score| nix::unistd::write(score, b"0"));
+    // Keep only the descriptors 0 to 2. With `None`, the child is not killed when its parent exits.
     prepare_child(None)
 }
 
@@ -221,6 +222,7 @@ impl NewBinary {
     pub fn execute(&self, descriptors: &[BorrowedFd<'_>]) -> io::Error {
         log::info(format!("executing the new {}: {}", self.path.display(), self.version));
         for descriptor in descriptors {
+            // Clear `FD_CLOEXEC`, so that the descriptor survives exec.
             if let Err(errno) = fcntl(descriptor.as_fd(), FcntlArg::F_SETFD(FdFlag::empty())) {
                 return errno.into();
             }
