@@ -98,6 +98,7 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
         }
 
         let known = files::read(files::KEY);
+        // Retry until the write succeeds. `report` logs an error, and then returns `None`.
         while failure.report(fill_secret(&api, &secret, known.clone()).await).is_none() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -34,6 +34,7 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
     loop {
         let nodes = objects.borrow_and_update().nodes.clone();
         let is_done = match nodes {
+            // An error means that the agent is not running, so try again soon.
             Some(nodes) => forget(&nodes).await.unwrap_or(false),
             None => true,
         };
