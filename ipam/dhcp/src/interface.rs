@@ -97,6 +97,7 @@ impl Interface {
         self.apply(Change::AddAddress(self.name(), Address::with_dad(to.net())), &[EEXIST])?;
 
         let link = self.link.index;
+        // Collect the IPv4 default routes of the container's other interfaces.
         let mut other_defaults = self.linux.default_routes(Netns::Sandbox)?;
         other_defaults.retain(|other_default| other_default.family == Family::V4 && other_default.link != link);
         self.replace_routes(&Transition { from, to, routes, link, priority, other_defaults: &other_defaults })?;

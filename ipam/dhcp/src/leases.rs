@@ -142,6 +142,7 @@ impl Leases {
             interface.bring_up()?;
             let link = interface.identity();
 
+            // An earlier lease counts only if it belongs to the same network namespace, which the inode identifies.
             let earlier = slot.get().map(|renewal| renewal.lease).filter(|lease| lease.inode == target.inode);
             let ack = match earlier {
                 // Reuse the lease for a repeated ADD, for example after the plugin was killed.
@@ -246,6 +247,7 @@ impl Leases {
                     None => self.assume_lease(request)?,
                 };
                 if request.wait {
+                    // Contact the server at once, without waiting for the back-off after earlier failures.
                     renewal.skip_pause();
                     renewal.advance(&self.settings, &slot.has_waiting_request);
                 }
@@ -268,6 +270,7 @@ impl Leases {
 
         let gateway = if let Some(IpAddr::V4(gateway)) = request.gateway { Some(gateway) } else { None };
         let binding = Binding::assumed(request.address, gateway);
+        // The server is unknown, so its addresses are all zeros.
         let ack = Ack { binding, server: Server { ip: Ipv4Addr::UNSPECIFIED, mac: Mac([0; 6]) }, since: now() };
         Ok(self.new_renewal(target, interface.identity(), State::Unconfirmed, ack))
     }

@@ -197,6 +197,7 @@ impl Plugin for Dhcp {
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
+        // Parse the configuration only to report its errors.
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
         // STATUS succeeds without a daemon, because the first ADD starts one. A running daemon is queried below,

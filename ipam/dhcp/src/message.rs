@@ -170,6 +170,7 @@ impl ServerMessage {
 fn read_options(mut field: &[u8], options: &mut Options) {
     loop {
         field = match field {
+            // Option 0 is one byte of padding. Option 255 is the end.
             [0, rest @ ..] => rest,
             [number @ 1..=254, length, rest @ ..] if rest.len() >= usize::from(*length) => {
                 let (value, rest) = rest.split_at(usize::from(*length));
