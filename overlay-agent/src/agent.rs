@@ -72,7 +72,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     }
 }
 
-/// Waits until this host has an address by which the other hosts can reach it. Returns `None` after SIGTERM.
+/// Waits until this host has an address that the other hosts can reach. Returns `None` after SIGTERM.
 async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
     let mut logged = String::new();
     loop {

@@ -89,14 +89,14 @@ impl Port {
             datagrams,
             address,
             keys: port.keys.subscribe(),
-            session: rand::random_range(1..=u64::MAX),
+            session: rand::random_range(1..=u64::MAX), // 0 stands for an unknown session id
             counter: 0,
             peers: HashMap::new(),
             sessions: HashMap::new(),
             inboxes: port.inboxes.clone(),
             statistics: port.statistics.clone(),
             port_tests: port.port_tests.clone(),
-            compressor: Compressor::new(1)?,
+            compressor: Compressor::new(1)?, // zstd's compression level
             decompressor: Decompressor::new()?,
         };
         tokio::spawn(worker.run(outgoing));
@@ -166,7 +166,7 @@ struct InstanceSocket {
     instance: u32,
     inbox: mpsc::Receiver<Received>,
     outbox: mpsc::UnboundedSender<Outgoing>,
-    /// The agent processes that chitchat knows.
+    /// The agent processes that chitchat knows. `send` copies the list from chitchat's outgoing messages.
     processes: ProcessList,
     statistics: Arc<Mutex<Statistics>>,
 }
