@@ -111,6 +111,7 @@ reference plugin:
         let interface = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let lease = if lease.ips.is_empty() && self.ipam.is_none() { self.previous.clone() } else { lease };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
+        // All addresses belong to the result's only interface, which has the index 0.
         assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         Ok(Join { endpoint: announced_link_resources(&owner.ifname, &result), result, ..Join::default() })
     }
