@@ -40,6 +40,7 @@ pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let sources: Vec<&Node<'_>> = std::iter::once(&conf).chain(&args).collect();
     let entries = sysctl_entries(&sources)?;
     let sets_sysctls = !entries.is_empty() && request.command != Command::Check;
+    // The administrator can limit the permitted sysctls in `/etc/cni/tuning/allowlist.conf`.
     if sets_sysctls && let Some(list) = allowlist::read()? {
         allowlist::check(&list, entries.iter().map(|entry| entry.key))?;
     }
@@ -108,6 +109,7 @@ fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(Strin
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {
     let mut attributes = Attributes { mac: wanted_mac(request, MAC_SOURCES)?, ..Attributes::default() };
     for node in sources {
+        // `mtu` returns `None` for the value 0, so `"mtu": 0` in `args.cni` cancels the configuration's MTU.
         if node.get("mtu")?.is_some() {
             attributes.mtu = mtu(node)?;
         }
