@@ -131,6 +131,7 @@ impl Peers {
             Self::Group(_) | Self::ControlPlane(_) => Vec::new(),
             Self::Static { fdb, .. } => fdb
                 .iter()
+                // The entry without a `vtep` is the bridge's.
                 .flat_map(|(mac, vtep)| [Some(*vtep), None].map(|vtep| FdbEntry { mac: *mac, vtep }))
                 .collect(),
         }
