@@ -145,6 +145,7 @@ impl Redirection {
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
             let method = if previous == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
+            // Replacing earlier rules deletes them, which makes closing the netfilter socket slow.
             if previous.is_some() {
                 close_in_background(rules);
             }

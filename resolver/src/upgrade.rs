@@ -49,6 +49,7 @@ pub(crate) fn replace_0_1_0(directory: &Directory) -> io::Result<Vec<OwnedFd>> {
 /// Returns the running resolver if it is from 0.1.0, the only resolver that does not know the request `version`.
 fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
     let stream = UnixStream::connect(directory.socket()).ok()?;
+    // `&[]` accepts a process with any command line.
     let process = RunningProcess::open(socket::peer(&stream)?, &[]);
     let response = socket::ask(&stream, "version", Framing::Shutdown, RESPONSE_TIMEOUT).ok()?;
     if response.starts_with(UNKNOWN_REQUEST) { process } else { None }
