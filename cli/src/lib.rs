@@ -32,6 +32,7 @@ use system::process::is_root;
 /// Executes the command line of this process. `units` are the names and contents of the systemd units to install.
 #[must_use]
 pub fn run(units: &[(&str, &str)]) -> ExitCode {
+    // If the shell's completion script has called `cnm`, this prints the completions and ends the process.
     arguments::complete();
     let (command, json) = match arguments::parse(std::env::args_os(), &|name| std::env::var(name).ok()) {
         Ok(parsed) => parsed,
@@ -95,6 +96,7 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
 }
 
 fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style) -> Result<Output, Error> {
+    // If the command concerns rootless podman's networks, this re-executes `cnm` in podman's namespaces.
     rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
         // Do not block signals for `cnm repair --watch`, which runs until a signal stops it. If the signal interrupts a

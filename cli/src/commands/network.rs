@@ -156,6 +156,7 @@ fn list_format(arguments: &ListArguments) -> Option<&str> {
 /// An error without a message if there is no such network.
 pub(crate) fn exists(runtime: &Runtime, argument: &str) -> Result<Output, Error> {
     let mut networks = store::networks(runtime)?;
+    // Also search other hosts' overlays, and the networks that are known only from their containers' saved results.
     if find_exact_network(&networks, argument).is_none() {
         networks = remote_overlays::list(runtime, &networks);
         store::results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);

@@ -65,6 +65,7 @@ fn text(status: &Status, other_networks: &[OtherNetwork], style: Style) -> Strin
     text += &format!("\n{}", style.table(["NETWORK", "CONTAINER", "ADDRESSES", "MAC", "HOST"], &endpoints));
     let ports = port_rows(status);
     if !ports.is_empty() {
+        // With an unlimited width, `fit` escapes control characters without truncating the list of containers.
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }

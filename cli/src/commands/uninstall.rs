@@ -32,6 +32,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         require_root()?;
     }
     let mut installation = Installation::open(root.as_deref(), bin_dir)?;
+    // Only `cnm install` records an installation. A packaged cnm has no record, but can still clear the running host.
     if !installation.exists() && (root.is_some() || !is_packaged()) {
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
         return Err(Error::config(msg).with_details(
@@ -40,6 +41,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         ));
     }
     let mut runtime = runtime.batched();
+    // Put this installation's directories first in the search path for plugins.
     for directory in installation.plugin_directories() {
         runtime.path.insert_str(0, &format!("{}:", directory.display()));
     }

@@ -81,6 +81,7 @@ impl Format {
 
     fn line(&self, object: &Value) -> Result<String, Error> {
         let mut object = object.clone();
+        // Add the fields that Docker's Go struct has but its JSON lacks, such as `ID` for `Id`.
         fields::add(&mut object);
         let mut data = gotmpl::to_value(&object).map_err(|error| invalid(&error))?;
         if let GoValue::Map(fields) = &mut data
@@ -148,7 +149,7 @@ fn functions(template: Template) -> Template {
         .func("timeRFC3339", text(time::rfc3339))
         .func("timeUnix", |arguments| {
             // The template also renders a table's heading row. There, the argument is a column title instead of a time,
-            // so return it unchanged.
+            // so return it unchanged. Formatting with an empty layout only tests whether the argument is a time.
             let created = argument(arguments, 0);
             let is_time = time::format(&created.to_string(), "").is_some();
             Ok(if is_time { GoValue::Int(time::unix_seconds(&created.to_string())) } else { created })
@@ -212,6 +213,7 @@ fn json(value: &GoValue) -> Value {
         GoValue::Map(members) => {
             let printed = members.iter().filter(|(_, value)| !value.is_function());
             let mut object: Map<String, Value> = printed.map(|(name, value)| (name.to_string(), json(value))).collect();
+            // Omit the fields that `fields::add` has added only for templates.
             fields::remove(&mut object);
             object.into()
         }
