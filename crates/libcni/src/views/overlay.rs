@@ -73,6 +73,7 @@ impl OverlayConf<'_> {
         if let Some(ipam) = conf.object("ipam")? {
             let sets = ipam.list("ranges")?;
             let ranges = sets.iter().flat_map(|set| set.as_list().unwrap_or_default());
+            // The `ipam` object is a range itself if it has the key `subnet`.
             for range in ranges.chain([ipam]) {
                 let Some(subnet) = range.cidr("subnet")? else { continue };
                 subnets.insert(subnet.trunc());
