@@ -64,6 +64,7 @@ fn delete_selected(
     untraceable: Untraceable,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
 ) -> Result<Vec<RuleOwnerId>, Error> {
+    // Search without the lock first, so that other calls need not wait if nothing is stale.
     if !find(kernel, untraceable)?.iter().any(is_selected) {
         return Ok(Vec::new());
     }
@@ -77,6 +78,7 @@ fn delete_selected(
     failures.add(lock.kernel().firewall().remove_rule_owners(&stale));
     drop(lock);
 
+    // Remove the networks' subnets from firewalld's zones. That is slow, so it runs without the lock.
     for network in stale.iter().filter_map(RuleOwnerId::network) {
         failures.add(kernel.firewall().remove_from_zones(network));
     }
@@ -97,6 +99,7 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
     for rule_owner in rule_owners {
         let device = find_device(kernel, &links, &rule_owner)?;
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
+        // `is_traceable` means that cnm has certainly created the rules, and knows which link to look for.
         let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
         // Keep rules that name neither an interface nor an address, because their container cannot be looked for. Rules
@@ -204,8 +207,8 @@ fn find_device<'a>(
     })
 }
 
-/// Whether the container for which a rule was created may still be attached to `device`, although no link's group or
-/// alias names that container.
+/// Whether a rule's container may still be attached to `device`, although no link's group or alias names that
+/// container.
 ///
 /// For example, another project's plugin may have attached the container.
 fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> bool {
@@ -256,6 +259,7 @@ fn may_be_foreign_endpoint(port: &Link) -> bool {
     // alias before it installs rules.
     let is_cnm_endpoint =
         OwnerTag::read(&port.alias).is_some() || (is_endpoint_group(port.group) && port.alias.is_empty());
+    // A container's port is a veth whose peer is in another namespace (`parent_netns`), or a virtual machine's tap.
     !is_cnm_endpoint && (port.parent_netns.is_some() || matches!(port.kind, LinkKind::Tap(_)))
 }
 

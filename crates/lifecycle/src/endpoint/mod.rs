@@ -147,6 +147,7 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
     let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index;
 
+    // Find the interface that has the VLAN ID, so that the message can name it. The master index 0 selects all links.
     let links = session.kernel.links(parent.netns, 0).unwrap_or_default();
     let local_vlan = links.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
     let elsewhere = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();

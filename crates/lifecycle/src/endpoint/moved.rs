@@ -82,6 +82,7 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures
 fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let tag = owner.tag();
     if kernel.has_sandbox() {
+        // Search all links of the sandbox (0: with any master) for the link that cnm or the reference plugin has moved.
         for link in kernel.links(Netns::Sandbox, 0)? {
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,

@@ -137,7 +137,9 @@ pub(crate) fn remove_invalid(
 /// Whether GC must delete `link`, which is in one of the network's link groups: it is a host-side veth whose name is
 /// not in `valid`. Names are compared instead of aliases, because a killed ADD may not have set the alias.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
+    // cnm's veth names have 15 characters, and the reference plugins' names have 12.
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
+    // Link groups are hashes of network names, so another network's veth may be in the same group.
     let has_other_tag = OwnerTag::read(&link.alias).is_some_and(|tag| tag.network != OwnerTag::network_hash(network));
     has_cnm_name && !has_other_tag && !valid.contains(&link.name)
 }
@@ -169,6 +171,7 @@ pub(crate) fn check(
     if let (Some(peer), Scope::All) = (&spec.peer, scope) {
         let object = format!("veth {} in the sandbox", peer.name);
         let peer = session.link(Netns::Sandbox, &peer.name)?.ok_or_else(|| missing(&object))?;
+        // A veth's `parent` is the index of its other end.
         if peer.kind != LinkKind::Veth || peer.index != link.parent {
             return Err(drift(object, format!("is not the other end of {name}")));
         }

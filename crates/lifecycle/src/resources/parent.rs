@@ -21,6 +21,7 @@ pub(super) fn ensure(
     let link = match (session.link(netns, name)?, created_as) {
         (Some(link), _) => link,
         (None, Some(spec)) => {
+            // A VLAN parent such as `eth0.10` can be created only if its own parent, `eth0`, exists.
             if let Some(parent) = spec.attached_to()
                 && session.link(netns, parent)?.is_none()
             {
@@ -72,6 +73,8 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
 /// is stacked on it. The caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
+    // The arguments 0 (any master) and `None` (any kind) select all links. A namespace that cannot be listed counts as
+    // a user of the parent.
     let used = !is_created_by_cnm(parent)
         || parent.master != 0
         || kernel.links(Netns::Host, 0)?.iter().any(uses)

@@ -73,6 +73,7 @@ pub(crate) fn delete_stale(kernel: &mut dyn Kernel, bridge: &str) -> Result<(), 
     let neighbours = kernel.neighbours(Netns::Host, bridge_link.index)?;
     let ports = kernel.links(Netns::Host, bridge_link.index)?;
     let mut used = HashSet::new();
+    // Only containers' ports count. `OwnerTag::read` recognises the alias that cnm gives them.
     for port in ports.iter().filter(|port| OwnerTag::read(&port.alias).is_some()) {
         // Delete nothing if a port's alias does not list its addresses: any entry could belong to that port.
         let Some(addresses) = addresses_of(&port.alias) else { return Ok(()) };

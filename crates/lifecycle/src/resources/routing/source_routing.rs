@@ -57,6 +57,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
     session.flush()?;
 
     let moved = routes.into_iter().filter(|route| is_moved(route) && !is_kept(routing, route));
+    // Ignore ESRCH: the route is already deleted.
     apply_all(session.kernel, Netns::Sandbox, &moved.map(Change::DeleteRoute).collect::<Vec<_>>(), &[ESRCH])
 }
 
@@ -87,6 +88,7 @@ fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u
 /// Returns the tables that have rules or routes.
 fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet<u32>, Error> {
     let mut used: BTreeSet<u32> = rules.iter().map(|rule| rule.table).chain(KERNEL_TABLES).collect();
+    // The master index 0 selects all links.
     for link in kernel.links(Netns::Sandbox, 0)? {
         used.extend(kernel.routes(Netns::Sandbox, link.index)?.iter().filter_map(|route| route.table));
     }
@@ -199,5 +201,6 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
     let mut rules = kernel.source_rules()?;
     rules.retain(|rule| addresses.iter().any(|address| address.addr() == rule.source));
     let changes: Vec<Change> = rules.into_iter().map(Change::DeleteSourceRule).collect();
+    // Ignore ENOENT: the rule is already deleted.
     apply_all(kernel, Netns::Sandbox, &changes, &[ENOENT])
 }
