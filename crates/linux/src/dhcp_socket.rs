@@ -31,6 +31,7 @@ const FILTER: [sock_filter; 9] = {
         instruction(BPF_LDX | BPF_B | BPF_MSH, 0, 0),
         instruction(BPF_LD | BPF_H | BPF_IND, 2, 0),
         instruction(BPF_JMP | BPF_JEQ, DHCP_CLIENT_PORT, 1),
+        // Accept the whole packet. A failed comparison jumps to the last instruction instead, which drops the packet.
         instruction(BPF_RET, u32::MAX, 0),
         instruction(BPF_RET, 0, 0),
     ]
@@ -122,6 +123,7 @@ impl DhcpSocket {
     pub fn receive(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<(usize, Mac)>> {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
+            // Round up, because poll(2) counts whole milliseconds and would return before the deadline.
             let wait = PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX);
             match poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], wait) {
                 Ok(0) if left.is_zero() => return Ok(None),

@@ -65,6 +65,7 @@ fn read(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, Kerne
 /// Sets the GSO and GRO sizes of a link. Returns whether the kernel has accepted them.
 fn write(sockets: &mut Sockets, netns: Netns, index: u32, sizes: Sizes) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
+        // The zeros are `ifinfomsg`'s address family, flags and change mask: no flag of the link changes.
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
         ATTRIBUTES.into_iter().zip(sizes).for_each(|(kind, size)| batch.u32(kind, size));
     };
@@ -78,5 +79,6 @@ fn has_vxlan_port(sockets: &mut Sockets, bridge: u32) -> Result<bool, KernelErro
         batch.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, "vxlan"));
     };
     let ports = sockets.dump(Netns::Host, "list VXLAN devices", request, parse)?;
+    // Check the result, because the kernel ignores the filter for the kind if the module `vxlan` is not loaded.
     Ok(ports.iter().any(|port| port.master == bridge && port.kind.name() == "vxlan"))
 }
