@@ -66,6 +66,7 @@ impl SandboxMonitor {
     fn read_datagram(&mut self, changes: &mut Vec<Option<SandboxChange>>) -> io::Result<()> {
         let Self { socket, damaged } = self;
         let netns_id = socket.next_netns_id()?;
+        // The callback returns `true` to continue with the datagram's next message.
         let received = socket.receive_now(|message| {
             let Some((netns_id, Notification { table, event })) = netns_id.zip(Notification::read(&message)) else {
                 return true;

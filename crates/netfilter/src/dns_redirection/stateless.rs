@@ -65,6 +65,7 @@ fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
 /// client would not get the error, and would wait for its timeout.
 fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
+    // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.
     const CHECKSUM: Option<u32> = Some(2);
     const IPPROTO_ICMP: u8 = 1;
     const IPPROTO_ICMPV6: u8 = 58;

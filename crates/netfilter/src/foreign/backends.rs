@@ -131,6 +131,7 @@ impl HostFirewall {
                 // Other programs' nftables tables and firewalld can still drop the packets. So create accept rules for
                 // these firewalls, too, and the empty chains in `inet cnm` that record these rules.
                 let required = Required::beside_iptables(owner, forwarding);
+                // The empty list and the callback add no further look-ups or changes to the transaction.
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
@@ -163,6 +164,7 @@ impl HostFirewall {
                 differences.extend(self.compare_zone(intents, &accepts)?);
             }
         }
+        // A container that the reference plugin has connected lacks cnm's rules, but that plugin's rules are enough.
         if !differences.is_empty() && self.is_forwarded_by_reference(intents)? {
             differences.clear();
         }
@@ -216,6 +218,7 @@ impl HostFirewall {
         network: &str,
         valid: &HashSet<OwnerTag>,
     ) -> Result<(), KernelError> {
+        // `shared` is the tag on the rules for the whole network, which belong to no single endpoint.
         let shared = OwnerTag::shared(network);
         let select = |tag: &OwnerTag| tag.network == shared.network && *tag != shared && !valid.contains(tag);
 
@@ -263,6 +266,7 @@ impl HostFirewall {
                 errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
             }
         }
+        // The reference plugin adds each container's addresses to the firewalld zone, so remove these, too.
         if !known.is_empty() && self.has_firewalld() {
             errors.add(zones::remove_single(self.nft()?, &known[0].zone, &single_addresses(known)));
         }

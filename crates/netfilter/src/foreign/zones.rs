@@ -29,8 +29,8 @@ use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// The default firewalld zone for the subnets of containers.
 const ZONE: &str = "trusted";
-/// The prefix of the comment `zone <name>`, by which an element of the set `firewalld_subnets` records its firewalld
-/// zone. cnm 0.1.0 wrote no such comment.
+/// The prefix of the comment `zone <name>`, which records the firewalld zone on an element of the set
+/// `firewalld_subnets`. cnm 0.1.0 wrote no such comment.
 const ZONE_COMMENT: &str = "zone ";
 /// The prefix of the comment `leaving <network hash> <member> <zone>` on an element of `firewalld_subnets`. The comment
 /// means that the subnet or interface still has to be removed from its firewalld zone.
@@ -60,6 +60,7 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
 /// `bridge-nf-call-iptables`, firewalld sees them crossing the bridge, and can assign them to the zone only by the
 /// interface.
 fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
+    // An overlay with `ingress` is recognised by its accept rule for the routing mesh's fixed address range.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
     let subnets = accepts.iter().map(|accept| Member::Source(accept.subnet));
@@ -111,6 +112,7 @@ impl HostFirewall {
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
+            // The writer mark is user data that `nft list` omits, so an element restored by `nft -f` lacks the mark.
             let element =
                 |member| Element { comment: comment.clone(), has_writer_mark: true, ..zoned_element(handle, member) };
             let elements: Vec<Element> = members.iter().map(element).collect();
@@ -220,6 +222,7 @@ pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[
 
 /// Whether an element of the set `firewalld_subnets` is for this subnet or interface.
 fn is_of(element: &Element, member: &Member) -> bool {
+    // Compare only the member's hash. The first 4 bytes are the handle of firewalld's table, so 0 is a placeholder.
     element.key[4..] == zoned_element(0, member).key[4..]
 }
 
@@ -262,7 +265,7 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// Returns the firewalld zones for which the given `firewalld_subnets` elements record a pending removal.
+/// Returns the firewalld zones that are named in the pending removals among these `firewalld_subnets` elements.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
     elements.iter().filter_map(Leaving::parse).map(|leaving| leaving.zone).collect()
 }

@@ -136,10 +136,11 @@ impl Tracer {
         self.add_checkpoints(TableFamily::Bridge)
     }
 
-    /// Also traces the ingress hook of those `devices` for which another program has a chain.
+    /// Also traces the ingress hook of each device in `devices` that has another program's chain attached.
     pub fn watch_ingress(&mut self, devices: &[String]) -> Result<(), KernelError> {
         let chains = self.nft.chains(None)?;
         let foreign_chains = chains.iter().filter(|chain| !chain.table.starts_with(TABLE_PREFIX));
+        // Compare the chains' device names as prefixes, because a wildcard like `veth*` is listed as `veth`.
         let prefixes = Vec::from_iter(foreign_chains.flat_map(|chain| &chain.devices));
         let mut devices = devices.to_vec();
         devices.retain(|device| prefixes.iter().any(|prefix| device.starts_with(*prefix)));
@@ -171,6 +172,7 @@ impl Tracer {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());
         }
+        // `Table::read` only builds the table's identifier; it does not query the kernel.
         let table = Table::read(TableFamily::Netdev, format!("{}-egress", self.table_name));
         let mut steps = Vec::new();
         if self.egress_devices.is_empty() {

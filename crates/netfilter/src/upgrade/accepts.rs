@@ -28,8 +28,10 @@ const SUBNETS: usize = 32;
 /// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
 /// tables.
 pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
+    // `programs` are the variants of iptables (nft, legacy) that may have the chain `CNI-FORWARD`.
     let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
+    // First upgrade the rules for whole subnets: in other programs' nftables tables, and then in iptables.
     for chunk in existing_accepts(nft)?.chunks(SUBNETS) {
         errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, chunk)?))));
         errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
@@ -38,6 +40,7 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     }
     errors.into_result()?;
 
+    // Then upgrade the rules for single addresses, one batch per transaction, until none is left.
     let mut has_more = true;
     while has_more {
         has_more = false;
@@ -60,6 +63,7 @@ fn upgrade_subnets(
             outdated.push(accept);
         }
     }
+    // The empty last argument requests no jumps to `CNI-FORWARD` or to the administrator's chain.
     if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::correct(tables, &outdated, Vec::new()) }
 }
 
@@ -76,6 +80,7 @@ fn upgrade_addresses(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change
 
     let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
     let accepts = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
+    // Plan the new rules for these addresses. All addresses have the same family, because `tables` has only one.
     let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, &Vec::from_iter(&accepts))?.changes;
     changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));
     Ok(changes)

@@ -22,6 +22,7 @@ use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);
 static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
 
+/// The maps and the base chain that all bridges with a gateway mode share.
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &TO4, &TO6],
@@ -101,6 +102,8 @@ fn rules(chain: &SharedChain, published: Option<Family>) -> Vec<Rule> {
     rules
 }
 
+/// Defines the template for one gateway mode's chains. `elements` returns the map entries that jump to such a chain.
+/// `purpose` and `conflict` appear in error messages.
 const fn kind(
     prefix: &'static str,
     rules: fn(&SharedChain) -> Vec<Rule>,

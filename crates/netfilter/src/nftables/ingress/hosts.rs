@@ -46,6 +46,8 @@ fn rule(family: Family) -> Rule {
     const ETH_P_IPV6: u16 = 0x86dd;
     let protocol = if family.is_v6() { ETH_P_IPV6 } else { ETH_P_IP };
     let hosts = if family.is_v6() { &HOSTS6 } else { &HOSTS4 };
+    // The map's key is the link group (4 bytes), followed by the source address in the next register. The kernel
+    // compares ranges byte by byte, so the group is converted to network byte order.
     let address = register(DataType::Group.length());
     Rule::default()
         .is(Selector::PROTOCOL, protocol.to_be_bytes())
@@ -64,7 +66,7 @@ fn rule(family: Family) -> Rule {
 pub struct IngressHost {
     /// The group of the overlay's links ([`model::network_group`]).
     pub group: u32,
-    /// The host's range of ingress addresses: the aliases by which it reaches containers on other hosts.
+    /// The host's range of ingress addresses: its aliases for containers on other hosts.
     pub addresses: IpNet,
     /// The host's MAC address in the overlay.
     pub mac: Mac,
@@ -106,6 +108,7 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
             steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));
             steps.extend(new.into_iter().map(|(_, wanted)| Step::AddElement(wanted)));
+            // A transaction must fit into the socket's buffer. The next iteration plans the remaining steps again.
             is_complete = steps.len() <= MAX_STEPS;
             steps.truncate(MAX_STEPS);
             Ok((Some(generation), steps))
