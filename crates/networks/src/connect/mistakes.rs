@@ -26,6 +26,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         && !runtime.cache.has_attachment_to(network)
     {
         let missing = Error::new(error.code, missing.msg).with_details(missing.details);
+        // If the network's file exists but is invalid, the arguments are right, and `missing` explains the fault.
         if store::invalid_file_advice(runtime, network).is_some() {
             return missing;
         }
@@ -48,6 +49,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
     }
 
     let is_about_sandbox = matches!(error.code, Code::InvalidNetns | Code::UnknownContainer);
+    // An argument with a slash is the path of a network namespace, so it cannot name a Docker or podman container.
     if is_sandbox_known || !is_about_sandbox || sandbox.contains('/') {
         return error;
     }

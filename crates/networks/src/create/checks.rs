@@ -71,6 +71,7 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
 /// reports them.
 pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
+    // `name_option` makes the error name the user's option, such as `parent`, instead of the plugin's key `master`.
     match check_plugins(runtime, network) {
         Err(error) if is_invalid_configuration(&error) => Err(name_option(error, &network.metadata.options, None)),
         _ => Ok(()),
@@ -159,6 +160,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     }
     let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
+    // A driver that cannot publish ports, such as macvlan, connects the containers directly to the host's LAN.
     if let Some(subnet) = subnet
         && !driver.has_ports()
     {

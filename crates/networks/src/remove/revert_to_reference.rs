@@ -86,6 +86,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             continue;
         }
 
+        // Use the current path of the container's network namespace, because the saved path may be outdated.
         let located = attachment.with_netns(&endpoint.netns);
         let stored_network = networks.iter().find(|network| network.name == attachment.network);
         let reasons = match network_of(runtime, attachment) {
@@ -100,6 +101,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
         containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
     }
 
+    // Also report the containers, in any network, that have one of cnm's links but no saved result.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
             containers.push(Container {

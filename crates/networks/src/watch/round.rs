@@ -84,6 +84,7 @@ impl Round<'_> {
         // The other program may have restored a saved ruleset, as with `nft -f`, that has an earlier cnm version's
         // tables. CHECK finds no damage in tables with an old layout, so upgrade them first.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
+        // Keep the stale rules that another project's plugin may be responsible for deleting (`is_foreign`).
         match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
             Err(error) => log::error(format!(
@@ -157,6 +158,8 @@ impl Round<'_> {
     /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
     /// network is listed if one of its attachments was not found intact, unless that is only a repeated failure.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
+        // `HostOnly` checks only the host's network namespace. So the list of all attachments can be empty: it only
+        // serves to order the default routes inside a container.
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
