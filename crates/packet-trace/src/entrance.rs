@@ -49,6 +49,7 @@ impl<'a> Entrance<'a> {
 
     /// Returns the link at which the packet is injected.
     pub(crate) fn link(&self) -> &'a Link {
+        // Injecting at a bridge port takes a complete Ethernet frame, which needs the sender's MAC address.
         self.sender.and(self.port).unwrap_or(self.device)
     }
 

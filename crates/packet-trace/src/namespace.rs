@@ -59,6 +59,7 @@ impl Namespace {
             })
         };
         let mut kernel = Linux::open(Some(open()?))?;
+        // The master index 0 selects all links.
         let namespace = Self::new(name, kernel.links(Netns::Sandbox, 0)?, kernel.all_addresses(Netns::Sandbox)?);
         Ok(Self { sandbox: Some(open()?), internal_network: container.internal_network.clone(), ..namespace })
     }
@@ -112,6 +113,7 @@ impl Namespace {
 
     /// Returns this namespace's end of a veth pair whose other end is `veth`.
     pub(crate) fn peer_of(&self, veth: &Link) -> Option<&Link> {
+        // A veth's `parent` is its peer's index. Indexes are unique only within a namespace, so check both directions.
         self.links.get(&veth.parent).filter(|peer| veth.kind == LinkKind::Veth && peer.parent == veth.index)
     }
 
@@ -136,6 +138,7 @@ impl Namespace {
     /// Returns the source address that the kernel chooses for `destination`. `None` if there is no route.
     #[must_use]
     pub fn source_towards(&self, destination: IpAddr) -> Option<IpAddr> {
+        // The port (9, discard) is arbitrary, because no packet is sent.
         Some(self.connect_udp(destination, 9).and_then(|socket| socket.local_addr()).ok()?.ip())
     }
 
