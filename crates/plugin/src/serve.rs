@@ -14,6 +14,7 @@ use crate::batch::{BATCH_ARGUMENT, serve_batch};
 pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     report_panics();
     match std::env::args_os().nth(1) {
+        // `cnm` passes `--batch` to send many calls to one plugin process.
         Some(argument) if argument == BATCH_ARGUMENT => {
             return serve_batch(plugin, variable).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         }
@@ -21,6 +22,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
         None => {}
     }
 
+    // Show the help if a person has started the plugin in a terminal.
     if variable("CNI_COMMAND").is_none_or(|command| command.is_empty()) && io::stdin().is_terminal() {
         let _ = writeln!(io::stderr(), "{}\n", plugin.help());
     }
