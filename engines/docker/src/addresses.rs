@@ -79,6 +79,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             .with_details("leave it out, or use an --ip-range without this address"));
     };
 
+    // Get the network's CNI configuration. The first time, `complete` asks Docker's API for the network's name.
     let network = complete(runtime, network)?;
     if let Some(address) = requested {
         disconnect_earlier_holder(runtime, &network, address)?;
@@ -89,6 +90,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     if let Err(error) = disconnect_ended(runtime, &network) {
         eprintln!("cannot disconnect the stale endpoints of network {}: {error}", network.name);
     }
+    // Docker's request does not name the container. Try to identify the container, to give it its earlier address.
     let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
     // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder container id, so
@@ -106,6 +108,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
+    // Choose among the possible containers under the lock, so that concurrent requests choose different containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
