@@ -1,4 +1,4 @@
-//! Parses the environment variables with which the DaemonSet's manifest configures the pod network.
+//! Parses the pod network's settings: the environment variables in the DaemonSet's manifest.
 
 use std::net::SocketAddr;
 

@@ -55,6 +55,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         // API, so fall back to the pod that the previous scan found for this interface.
         let in_api = addresses.iter().find_map(|address| cluster.local_pod_with(*address));
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
+        // cnm's plugin puts each veth into the first of these link groups, and moves it to the second during DEL.
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {
             found.with_foreign_plugin = Some(pod.name.clone());
         }
@@ -87,6 +88,7 @@ fn is_gateway(cluster: &Cluster, address: IpAddr) -> bool {
 fn read_records() -> std::io::Result<BTreeMap<String, Sandbox>> {
     let mut sandboxes = BTreeMap::new();
     for file in system::file::file_names(Path::new(RECORDS))? {
+        // A name with a dot is the temporary file of a record that is being written.
         let Some(link) = file.strip_prefix(RECORD_PREFIX).filter(|link| !link.contains('.')) else { continue };
         let record = match fs::read_to_string(Path::new(RECORDS).join(&file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,

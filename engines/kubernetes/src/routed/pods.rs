@@ -47,6 +47,7 @@ impl Pods {
             let endpoint = locator.locate(&attachment);
             let pod = describe(&attachment);
             if !endpoint.is_in_use && previously_unused.contains(&attachment) {
+                // `resolve` corrects or clears an outdated namespace path, so that DEL cannot affect another pod.
                 match detach(&runtime, &locator.resolve(&attachment)) {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
                     Err(error) => {

@@ -37,6 +37,7 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     }
 
     let Some(copy) = find_copy(&content) else { return Ok(None) };
+    // The copy is up to date if writing cnm's current values into it changes nothing. Additional keys are allowed.
     let mut updated = merge(copy, configuration);
     // Ignore a different `cniVersion`: Multus has an option to change it in its copy of cnm's configuration.
     updated["cniVersion"] = copy["cniVersion"].clone();

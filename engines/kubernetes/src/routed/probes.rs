@@ -78,6 +78,7 @@ impl Probes {
         for source in wiring.pod_cidrs.iter().copied().filter_map(first_address) {
             let destinations = gateways.iter().copied().filter(|gateway| gateway.is_ipv4() == source.is_ipv4());
             let large = ping_all(source, destinations.clone(), self.round, wiring.mtu)?;
+            // Send small pings to the gateways that have not replied, to tell an MTU problem from an unreachable node.
             let silent = destinations.filter(|gateway| !large.contains(gateway));
             self.only_small.extend(ping_all(source, silent, self.round, SMALLEST)?);
             self.reachable.extend(large.first());

@@ -75,6 +75,8 @@ pub struct RoutedNode {
 impl RoutedNode {
     /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
+        // NetworkPolicies may have changed while no daemon was running, so the saved list of their namespaces is
+        // outdated.
         policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
@@ -178,6 +180,7 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
+            // Pass the podCIDRs that are already in use. If one lies inside a larger LAN, the router only warns.
             self.router.note_installed(&files::installed().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
