@@ -27,6 +27,7 @@ const HOST_INTERFACE_NAME: &str = "host_interface_name";
 /// # Errors
 /// If any step fails. The completed steps are then undone.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
+    // Refuse the driver `overlay` under rootless podman, because it needs root.
     check_driver(driver)?;
     let host_name = host_interface_name(request)?;
     let attachment = attachment(driver, netns, request)?;
@@ -132,6 +133,7 @@ fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) 
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
     let requested = attachment(driver, netns, request)?;
     let lock = lock(netns)?;
+    // Prefer the attachment that `setup` has saved, because it has the configuration and the result of ADD.
     detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
     drop(lock);
     delete_unused_links(runtime, &requested)
