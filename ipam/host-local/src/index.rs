@@ -146,6 +146,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             [directory.modified as u128, boot.time as u128],
             [self.oldest as u128, self.built as u128],
             [VERSION, self.page_count.into()],
+            // The id is the entry's second number, because an entry whose second number is 0 counts as unused.
             [0, boot.id],
         ];
         write_page(self.files, file, 0, &header)
