@@ -31,7 +31,7 @@ use crate::problem::{Problem, network_problem};
 
 /// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the agent updates the WireGuard peers, and the round-trip times by which the resolver sorts addresses.
+/// How often the agent updates the WireGuard peers and the round-trip times. The resolver sorts addresses by the times.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -156,7 +156,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Saves the state, replaces VXLAN source addresses that the host does not have, and requests a full update.
+    /// Saves the state, replaces VXLAN source addresses that this host has lost, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.outside.ip();
@@ -185,7 +185,7 @@ impl<'a> Agent<'a> {
         if self.claim_existing_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
-    /// Handles the result of pinging a host without heartbeats. If the host is down, forgets its containers.
+    /// If a ping shows that a host is down, forgets its containers. Open ingress connections stay, in case it returns.
     fn on_probe(&mut self, probe: &Probe) -> Work {
         if !probe.finds_host_down(self.cluster.members()) {
             return Work::Nothing;

@@ -62,9 +62,9 @@ pub struct PersistentState {
     pub claims: BTreeMap<Vni, OwnClaim>,
     /// The other hosts.
     pub hosts: Vec<KnownHost>,
-    /// The networks of the cluster.
+    /// The settings of all networks in the cluster, including networks that this host does not use.
     pub catalog: Catalog,
-    /// The addresses of the seeds that are known to have belonged to the cluster.
+    /// The addresses of the seeds (the hosts to contact first) that are known to have belonged to the cluster.
     pub proven_seeds: BTreeSet<SocketAddr>,
 }
 
@@ -102,7 +102,7 @@ impl Cluster {
         state: PersistentState,
     ) -> anyhow::Result<Self> {
         let mut claims = Claims::new(state.claims);
-        // Free the host subnets that have expired while the agent was not running.
+        // Free the host subnets that expired while the agent was stopped. `|_| false` renews no network's claim.
         claims.renew(|_| false, unix_time());
         let known_hosts = KnownHosts::restore(&state.hosts);
 
@@ -205,7 +205,7 @@ impl Cluster {
     }
 
     /// Remembers the live hosts, and deletes what has expired: previous addresses of hosts, subscriptions to networks
-    /// that got no container, and claims.
+    /// that got no container (`is_visitor`), and claims. Also adds this host's missing networks to the catalog.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;

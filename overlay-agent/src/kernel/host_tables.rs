@@ -24,7 +24,7 @@ pub(crate) struct Senders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether this agent is known to be the network's control plane.
+    /// Whether this agent is known to be the network's control plane, and so may restore deleted VXLAN filter rules.
     pub(crate) uses_agent: bool,
 }
 

@@ -220,7 +220,7 @@ impl PathState {
     }
 }
 
-/// Measures a path by pings, inside the overlay if possible. `timeout` applies to each ping.
+/// Measures a path by pings, inside the overlay if possible. `timeout` is per ping; `echo(0)` sends the smallest ping.
 async fn measure(
     sockets: Arc<dyn ProbeSockets>,
     path: Path,

@@ -62,7 +62,7 @@ struct Attempt {
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) changes: Vec<(PublicKey, PeerChange)>,
-    /// The relay through which this host reaches peers that it cannot connect to directly.
+    /// The host that relays this host's packets to peers without a direct connection.
     pub(super) relay: Option<HostId>,
 }
 

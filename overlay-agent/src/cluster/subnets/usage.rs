@@ -80,7 +80,7 @@ impl Usage<'_> {
     }
 }
 
-/// Returns the number of addresses of a host subnet that endpoints can have, including the gateway.
+/// Returns how many addresses of a host subnet the containers and the gateway can have: all but the first and the last.
 pub(in crate::cluster) fn capacity(subnet: IpNet) -> u128 {
     let bits = u32::from(subnet.max_prefix_len() - subnet.prefix_len());
     1_u128.checked_shl(bits).unwrap_or(u128::MAX).saturating_sub(2)
