@@ -115,6 +115,7 @@ impl Overlay {
         let bridge = bridge.with_mtu(Some(tunnel.mtu)).with_other_hosts(other_hosts);
 
         let pod_network = conf.flag("podNetwork")?;
+        // Divide the overlay's subnets into host subnets. With a control plane, that happens even without `hostPrefix`.
         let division = Division {
             local: tunnel.vxlan.local,
             peers: &tunnel.peers.hosts(),

@@ -114,6 +114,8 @@ the VXLAN device are deleted with the last container.";
             initial_sysctls: vec![(format!("net/ipv6/conf/{name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&name, LinkKind::Vxlan(self.vxlan))
         };
+        // Unless remote containers are learned from traffic, the bridge has entries for all of them. It then answers
+        // ARP and ND requests itself (`suppress`).
         let flags = PortFlags {
             isolated: self.bridge.isolates_ports(),
             suppress: !self.peers.learns(),
@@ -156,6 +158,8 @@ the VXLAN device are deleted with the last container.";
         endpoint.resources.push(Resource::Firewall(Intent::SeparateOverlays { device }));
 
         let Vxlan { port, vni, group, .. } = self.vxlan;
+        // Choose the senders whose VXLAN packets the firewall accepts. With a multicast group the hosts are unknown, so
+        // any sender on the underlay interface is accepted.
         let from = match (&self.underlay, self.peers.control_plane()) {
             (Some(device), _) if group.is_some() => VxlanSenders::Device(device.clone()),
             (_, Some(control_plane)) => VxlanSenders::Dynamic { control_plane, devices: self.sender_devices.clone() },
