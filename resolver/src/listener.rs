@@ -137,6 +137,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handle
             continue;
         };
         while connections.try_join_next().is_some() {}
+        // Close the connection if the client has too many connections, or may not use this resolver.
         let Some(permit) = handler.admit_connection(peer) else { continue };
         let handler = Rc::clone(&handler);
         let listening = listening.clone();
