@@ -36,6 +36,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
         "IPv6": has_family(network, Family::V6).to_string(),
         "Internal": is_internal(network).to_string(),
         "Labels": labels.join(","),
+        // This field serves the template function `{{.Label "KEY"}}`.
         LABEL: metadata.labels,
         "CreatedAt": go_time(&network.created()),
         "Subnets": network.subnets().join(", "),
@@ -90,6 +91,7 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     let last = highest.end.unwrap_or(subnet.broadcast());
     // Split the range into CIDR blocks. If one block covers the range exactly, print that block.
     let mut parts = match (first, last) {
+        // The minimum prefix length 0 allows blocks of any size.
         (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
         (IpAddr::V6(first), IpAddr::V6(last)) => IpSubnets::V6(Ipv6Subnets::new(first, last, 0)),
         _ => return None,

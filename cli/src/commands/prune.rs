@@ -20,6 +20,7 @@ pub(crate) fn choose_unused_networks(
     runtime: &Runtime,
     arguments: &PruneArguments,
 ) -> Result<Vec<NetworkConfig>, Error> {
+    // `cnm prune NETWORK` removes only stale state, never a network.
     if arguments.network.is_some() {
         return Ok(Vec::new());
     }
@@ -51,6 +52,7 @@ pub(crate) fn prune(
 
     let mut reports = Vec::new();
     let mut errors = Vec::new();
+    // `prune_all` skips the `unused` networks, because `remove_unused` prunes them.
     for result in
         prune::prune_all(runtime, &options, unused)?.into_iter().chain(remove_unused(runtime, unused, &options)?)
     {

@@ -148,6 +148,7 @@ impl Installation {
         }
         plugins.iter().chain(&files).for_each(|path| self.record_missing(parent(path)));
         self.record.plugins.extend(plugins.iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
+        // Skip the first file, `installed.json` itself.
         self.record.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
 
         let foreign = foreign_files(&plugins)?;
@@ -156,6 +157,7 @@ impl Installation {
             self.stage_record(transaction)?;
             transaction.commit()?;
 
+            // Back up the other projects' plugins that are about to be replaced.
             foreign.iter().try_for_each(|path| backups::stage_backup(transaction, path))?;
             items.iter().try_for_each(|item| item.stage(transaction))
         })?;
@@ -201,6 +203,7 @@ impl Installation {
         // by the backup.
         let plugins = self.plugins();
         let foreign = foreign_files(&plugins)?;
+        // Keep the `foreign` plugins: another installer has overwritten them.
         let is_deleted = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
         let deleted: Vec<&PathBuf> = plugins.iter().filter(is_deleted).collect();
         let restored = self.restore_plugins()?;
