@@ -46,6 +46,7 @@ impl NetworkConfig {
         let conf = self.driver_conf();
         let default = match self.main_plugin().kind() {
             PluginKind::Bridge => DEFAULT_BRIDGE.to_owned(),
+            // An overlay's default bridge is named after the VNI, for example `ov42`.
             PluginKind::Overlay => format!("ov{}", conf.0.integer("vni").ok().flatten().unwrap_or_default()),
             _ => return None,
         };
