@@ -79,6 +79,7 @@ fn resolve_conflicts(
             return Err(different_address(name, net, other));
         }
         let delete = Change::DeleteAddress(LinkName::Index(index), Address::with_dad(other));
+        // The last argument lists the errors to ignore: the address may be deleted already.
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
     }
     if on_conflict == OnConflict::Replace {
@@ -142,6 +143,7 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address
 /// Checks that the subnet route that the kernel creates with an address still exists.
 fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: IpNet) -> Result<(), Error> {
     let is_wanted = |route: &Route| route.dst.trunc() == net.trunc() && route.gateway.is_none();
+    // A /32 or /128 address needs no subnet route.
     let is_single = net.prefix_len() == net.max_prefix_len();
     if is_single {
         return Ok(());
@@ -170,6 +172,7 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
     if is_link_local(address) {
         return Ok(());
     }
+    // A missing link gets the index 0, so all existing links count as other links.
     let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.unwrap_or_default();
     refuse_duplicate(kernel, name, &link, address)?;
     refuse_overlap(kernel, name, &link, address)

@@ -38,12 +38,14 @@ impl<D: Driver> Verbs<'_, D> {
         failures.add(ipam_before.map_or(Ok(()), Ipam::del));
 
         match &endpoint.link {
+            // ADD has moved an existing host link into the sandbox, so move the link back.
             Some(spec) if is_moved(spec) => moved::give_back(kernel, owner, &mut failures),
             Some(spec) if spec.netns == Netns::Sandbox => {
                 in_sandbox::delete(kernel, owner, spec, &driver.network(), &mut failures);
             }
             Some(spec) => {
                 let link = failures.or_default(on_host::find(kernel, owner, spec, previous));
+                // Work out which firewall rules (intents) ADD has created, to avoid searching all rules.
                 let intents = link.as_ref().and_then(|link| intents_of_alias(driver, owner, link));
                 let intents = intents.or_else(|| previous.and_then(|result| intents_of_result(driver, owner, result)));
 
@@ -85,6 +87,7 @@ pub(crate) fn undo<D: Driver>(
     let (ipam_before, ipam_after) = before_and_after_link(ipam);
     failures.add(ipam_before.map_or(Ok(()), Ipam::del));
 
+    // The MAC address is a placeholder: it is not needed to find the link.
     match driver.endpoint(owner, Mac([0; 6])).link {
         Some(spec) if is_moved(&spec) => moved::give_back(kernel, owner, &mut failures),
         Some(spec) if spec.netns == Netns::Sandbox => {
@@ -103,6 +106,7 @@ pub(crate) fn undo<D: Driver>(
                 None
             };
 
+            // `None`: the endpoint's firewall rules are not known, so all rules are searched.
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
                 failures.add(bridge::entries::delete(kernel, bridge, created.as_ref(), None));
@@ -148,6 +152,7 @@ fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -
     let mac = recorded_mac(sandbox_interface(result, owner));
     let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));
     let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
+    // `join` only describes objects. The sandbox's path (`""`) does not affect firewall rules.
     let join = driver.join(owner, "", lease).ok()?;
 
     let intents = intents(endpoint.resources.iter().chain(&join.endpoint));

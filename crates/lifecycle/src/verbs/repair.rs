@@ -35,6 +35,8 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, scope } = *self;
         let previous = &required_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
+        // Describe the objects that ADD has created; these two calls change nothing. The all-zero MAC address is a
+        // placeholder if prevResult has none.
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
         let link =
@@ -90,6 +92,7 @@ impl Attached<'_> {
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
+        // The new alias lists the other programs' links again, so that a later repair does not recreate them.
         let port = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
@@ -97,6 +100,7 @@ impl Attached<'_> {
         let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
+            // Put the veth's real name (`port`) into the descriptions. The link itself is not renamed.
             rename_link(&mut link_resources, &link.name, &port);
             rename_link(&mut lease_resources, &link.name, &port);
             // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
@@ -104,7 +108,11 @@ impl Attached<'_> {
             intents.retain(|intent| port == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
+        // A `Session` borrows `kernel`, which `firewall::repair` needs, too. So each step gets a new `Session`; all
+        // share the link cache in `state`.
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
+        // The firewall rules (intents) need the interface names that netfilter sees: no altnames, and for masquerading
+        // the VRF's name.
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
         firewall::repair(kernel, owner, &intents)?;
 
@@ -133,6 +141,7 @@ impl Attached<'_> {
         }
 
         let is_in_sandbox = match (spec.netns, OwnerTag::read(&link.alias)) {
+            // `parent_netns` is the id of the namespace that holds the veth's other end.
             (Netns::Host, _) => self.scope == Scope::Host || link.parent_netns == session.kernel.sandbox_id()?,
             (Netns::Sandbox, Some(tag)) => tag == self.owner.tag(),
             // The reference plugins set no alias, so recognise their link by the MAC address in prevResult.
@@ -165,6 +174,7 @@ impl Attached<'_> {
     fn repair_link(&self, session: &mut Session<'_>, alias: String) -> Result<Option<String>, Error> {
         let Self { owner, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
+        // Clear the link cache before and after the changes, so that the repair and its check see the current links.
         session.forget();
         if spec.netns == Netns::Host {
             on_host::repair(session, owner, spec, previous, alias)?;
@@ -197,5 +207,6 @@ impl Attached<'_> {
 
 /// Reserves the addresses of an attachment again, if they are not reserved any more.
 fn restore_lease(ipam: &dyn Ipam) -> Result<(), Error> {
+    // `repair` returns `None` if the IPAM plugin does not support REPAIR.
     ipam.check().or_else(|difference| ipam.repair().unwrap_or(Err(difference)))
 }

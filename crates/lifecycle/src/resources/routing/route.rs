@@ -37,6 +37,7 @@ pub(crate) fn set_missing_default_metrics(
     resources: &mut [Resource],
 ) -> Result<(), Error> {
     for (name, route) in default_routes(resources) {
+        // Skip a route that still exists.
         if !is_different(check(session, Netns::Sandbox, name, route))? {
             continue;
         }
@@ -106,6 +107,7 @@ fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &R
     }
 
     let rivals = routes_of_other_links(session, route)?;
+    // `priority` is the metric, and 0 means that none is configured.
     if route.priority == 0 {
         return Ok(rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default());
     }
@@ -131,6 +133,7 @@ pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &
     let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());
     let link = session.link(netns, name)?.ok_or_else(|| missing(object()))?;
+    // A metric (`priority`) or table of 0 means that none is configured.
     let is_wanted = |route: &Route| {
         route.dst.trunc() == want.dst.trunc()
             && route.gateway == want.gateway

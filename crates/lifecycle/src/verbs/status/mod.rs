@@ -43,6 +43,7 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
 
+        // The imaginary container has an empty id, an empty namespace path and an all-zero MAC address.
         let owner = Owner::new(request.map_or("", |request| &request.network), "", "eth0");
         let sample = SampleAdd {
             owner: &owner,
@@ -134,6 +135,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(unusable),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
+        // Only some containers have this need, for example containers with bandwidth limits.
         Need::ForSome(need) => check_need(kernel, *need).map_err(limited),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
         Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(unusable),
@@ -228,6 +230,7 @@ fn check_links(
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
             check_parent(kernel, name, *mtu, created_as.as_ref(), endpoint)?;
         }
+        // ADD does not create an unmanaged link, such as an administrator's bridge, so the link must exist.
         if let SharedResource::Unmanaged { name, kind } = resource {
             unmanaged::check(&mut Session::new(kernel, &mut CallState::default()), name, kind)
                 .map_err(not_available)?;
