@@ -26,6 +26,7 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
 /// Sends `changes` with one system call. If all of them are `Change::DeleteLink`, sends each separately instead.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
+    // If every link lookup has failed, there is nothing to send.
     if indexes.iter().all(Result::is_err) {
         return indexes.into_iter().map(|index| index.map(drop)).collect();
     }
@@ -40,7 +41,8 @@ fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec
     };
 
     let trace = Trace::start();
-    // `delete_link` sends each deletion separately, to avoid waiting until the kernel has freed the link.
+    // The kernel blocks the sender of a deletion until the link is freed. `delete_link` avoids that wait by letting a
+    // child process send the request. It handles only one link per call.
     let replies = if changes.iter().all(|change| matches!(change, Change::DeleteLink(_))) {
         indexes.iter().flatten().map(|index| link::delete_link(socket, *index)).collect()
     } else {
@@ -155,6 +157,7 @@ fn encode(batch: &mut Batch, change: &Change, index: u32) {
         Change::DeleteAddress(_, address) => address::delete(batch, index, address),
         Change::AddRoute(route) => route::add(batch, route),
         Change::DeleteRoute(route) => route::delete(batch, route),
+        // `Origin::Local` omits the flag `extern_learn`, which marks the entries of daemons like `overlay-agent`.
         Change::SetFdb(_, entry) => neighbour::set(batch, index, entry.into(), Origin::Local),
         Change::DeleteFdb(_, entry) => neighbour::delete(batch, index, entry.into()),
         Change::SetNeighbour(_, neighbour) => neighbour::set(batch, index, neighbour.into(), Origin::Local),

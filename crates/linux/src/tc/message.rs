@@ -84,5 +84,6 @@ pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
 /// `EINVAL` if it has this kind, and with `ENOENT` if not.
 pub(crate) fn request_action_without_options(batch: &mut Batch, kind: &str) {
     batch.message(RTM_NEWACTION, flags::ACK | flags::CREATE | flags::EXCL, &[0; ACTION_HEADER]);
+    // An action's attribute type is its position in the list, counted from 1.
     batch.nest(TCA_ACT_TAB, |list| list.nest(1, |action| action.text(TCA_ACT_KIND, kind)));
 }
