@@ -44,6 +44,7 @@ impl<K: Kernel + ?Sized> Host for RefCell<&mut K> {
     }
 
     fn links(&self) -> Result<Vec<Link>, KernelError> {
+        // The master index 0 selects all links, instead of one bridge's ports.
         self.borrow_mut().links(Netns::Host, 0)
     }
 
