@@ -29,6 +29,7 @@ const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 const fn map(name: &'static str, key: &'static [DataType], value: &'static [DataType]) -> Set {
+    // `anonymous: 0` makes it a named map.
     Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous: 0 }
 }
 
@@ -89,6 +90,7 @@ impl DnsRedirection {
     /// If the kernel has no nf_tables.
     pub fn open() -> Result<Self, KernelError> {
         let (nft, view) = Nft::open(&[Request::Table(TABLE), Request::Chain(TABLE, stateless::QUERIES)])?;
+        // The replies are in the order of the requests. Only the stateless rules have the chain `QUERIES`.
         let method = if view.replies[1].exists() { DnsMethod::Stateless } else { DnsMethod::Nat };
         Ok(Self { nft, method: view.replies[0].exists().then_some(method) })
     }

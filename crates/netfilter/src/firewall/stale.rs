@@ -36,6 +36,7 @@ impl HostFirewall {
     pub(super) fn list_rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
         let mut rule_owners = Vec::new();
         let mut comments = Vec::new();
+        // Search each iptables variant (nft or legacy, IPv4 or IPv6) that may have the table `nat`.
         for program in find_programs(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
                 rule_owners
@@ -47,6 +48,7 @@ impl HostFirewall {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
+                    // These rules name no interface (`""`).
                     owners.iter().filter_map(|(owner, net)| RuleOwner::of_comment(owner, "", Some(net.addr()))),
                 );
                 comments.extend(iptables_accept::list_comments(tables)?);
@@ -64,6 +66,7 @@ impl HostFirewall {
     /// Deletes all rules of the given networks, endpoints, containers and subnets. Implements
     /// [`Firewall::remove_rule_owners`].
     pub(super) fn delete_owners(&mut self, rule_owners: &[RuleOwnerId]) -> Result<(), KernelError> {
+        // First convert any tables that an older cnm has created.
         self.upgrade()?;
         let mut errors = Errors::default();
         let mut redirections = Vec::new();
@@ -73,6 +76,7 @@ impl HostFirewall {
                 RuleOwnerId::Endpoint { tag, network } => errors.add(self.delete_endpoint(tag, network)),
                 RuleOwnerId::Container(owner) => {
                     errors.add(host_ports::remove(self.nft()?, owner, &mut redirections));
+                    // An empty address list selects all of the container's interfaces in the network.
                     errors.add(masquerade::remove(self.nft()?, owner, &[]));
                 }
                 RuleOwnerId::Subnet { comment, .. } => {
@@ -131,6 +135,7 @@ impl HostFirewall {
     fn delete_endpoint(&mut self, tag: &OwnerTag, network: &str) -> Result<(), KernelError> {
         let is_own = |other: &OwnerTag| other == tag;
         let programs = find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))?;
+        // Pass no addresses (`&[]`): they are needed only to find the reference plugin's rules.
         cni_forward::remove(self.nft()?, &programs, &[], &is_own)?;
 
         let Some(nft) = self.nft()? else { return Ok(()) };
@@ -164,8 +169,8 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     Ok(subnets)
 }
 
-/// Deletes cnm's accept rules `accepts` from iptables and from other programs' nftables tables. This is for rules of
-/// which the table `inet cnm` has no record.
+/// Deletes cnm's accept rules `accepts` from iptables and from other programs' nftables tables. Use it for rules that
+/// are not recorded in the table `inet cnm`.
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;

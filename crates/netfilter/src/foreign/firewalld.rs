@@ -23,9 +23,11 @@ const SOCKET: &str = "/run/dbus/system_bus_socket";
 
 /// Calls a method with strings as arguments, and returns its reply as busctl prints it: `b true`, `s "trusted"`.
 fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, KernelError> {
+    // `systemd` is the package to suggest if `busctl` is missing.
     let busctl = programs::find("busctl", "systemd")?;
     let signature = "s".repeat(arguments.len());
     let words = [&["--system", "--timeout=30", "call"], &object[..], &[method, &signature], arguments].concat();
+    // The last argument is stdin.
     let reply = programs::run(&busctl, &words, "");
     reply
         .map(|text| text.trim().to_owned())
@@ -119,6 +121,7 @@ pub(crate) fn compare(zone: &str, members: &[Member]) -> Result<Vec<String>, Ker
     let mut differences = Vec::new();
     for member in members {
         let failed = |error| KernelError { what: format!("firewalld failed to look up {member}"), ..error };
+        // `s ""` is how busctl prints an empty string, which means no zone.
         if member.call("getZoneOf", None).map_err(failed)? == r#"s """# {
             differences.push(format!("{member} is not in firewalld's zone {zone}"));
         }

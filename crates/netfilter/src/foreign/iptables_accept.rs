@@ -65,6 +65,7 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 /// nft(8) cannot load a saved ruleset that contains them.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
     let mut replies = replies.iter();
+    // Consume the replies in the order of `requests`. The first replies give the value of `acceptPublishedPorts`.
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
     let has_ufw = replies.by_ref().take(2).filter(|reply| reply.exists()).count() > 0;
 
@@ -74,6 +75,7 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
         let state = states.next().flatten();
         let uses =
             states.by_ref().take(family_accepts.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
+        // Skip a family that has neither the chain `FORWARD` nor the iptables binaries.
         if state.is_none() && programs::check(family).is_err() {
             continue;
         }
@@ -91,6 +93,7 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
 /// `FORWARD` may drop packets.
 pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
+    // `with_settings` fills in `acceptPublishedPorts`. The legacy variant needs no netlink socket (`None`).
     for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
@@ -118,6 +121,7 @@ fn find_differences(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
+        // `delete_chains` only plans deletions. An empty plan means that the table has no rules for the subnets.
         if !delete_chains(tables, accepts)?.is_empty() {
             differences.push(format!("accepts {}, although the table is in forbiddenTables", accepts[0].subnet));
         }
@@ -137,6 +141,7 @@ fn find_differences(
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }
+    // `correct` only plans changes, and applies none.
     differences.extend(forward.correct(tables, accepts)?.differences);
     Ok(differences)
 }
@@ -228,6 +233,7 @@ pub(crate) fn correct(
     for accept in accepts {
         changes.extend(outdated_subnet_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
     }
+    // Move the deletions to the end, because they would shift the positions of new rules.
     Change::delete_last(&mut changes);
     Ok(changes)
 }

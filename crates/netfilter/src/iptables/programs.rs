@@ -48,6 +48,7 @@ impl Program {
             Variant::Nft => "-nft",
             Variant::Legacy => "-legacy",
         };
+        // The second argument is the package to suggest if the binary is missing.
         programs::find(&format!("{family}{suffix}-{command}"), "iptables")
     }
 
@@ -64,6 +65,7 @@ impl Program {
             Err(_) if is_legacy => return Ok(String::new()),
             found => found?,
         };
+        // `-t` takes only one table, so list all tables if several are wanted. `""` is the program's stdin.
         match tables {
             [table] => programs::run(&program, &["-t", table], ""),
             _ => programs::run(&program, &[], ""),

@@ -36,6 +36,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
         for family in Family::BOTH {
             let mut rule = Rule::default().family(family);
             for condition in &permit.conditions {
+                // Make the rule match only packets whose address or port is in the condition's nftables set.
                 rule = sets[condition].look_up(rule, condition, filter.direction, family);
             }
             rules.push(finish(rule, Verdict::Return, &permit.origin));
@@ -74,6 +75,7 @@ impl Decision {
         }
         let Some(direction) = Direction::BOTH.into_iter().find(is_prefix) else { return Ok(None) };
 
+        // Open a netlink socket without initial requests, and list the chain's rules.
         let rules = Nft::open(&[])?.0.rules(TABLE, &matched.chain)?;
         let Some(rule) = rules.iter().find(|rule| Some(rule.handle) == matched.handle) else { return Ok(None) };
         let policies = rules.iter().filter_map(|rule| rule.comment.strip_prefix(ISOLATED_BY));

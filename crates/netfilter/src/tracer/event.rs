@@ -115,6 +115,7 @@ pub(super) fn parse(
 ) -> Option<(usize, Event)> {
     use TableFamily::*;
     let attributes = message.attributes(HEADER);
+    // The first byte of `struct nfgenmsg` is the table's family.
     let number = *message.payload.first()?;
     let family = [Inet, Ipv4, Ipv6, Netdev, Bridge].into_iter().find(|family| family.number() == number)?;
     let id = be32(attributes.find(NFTA_TRACE_ID)?);
@@ -136,6 +137,7 @@ pub(super) fn parse(
     let is_policy = attributes.find(NFTA_TRACE_POLICY).is_some();
     let handle = attributes.find(NFTA_TRACE_RULE_HANDLE).and_then(|bytes| bytes.try_into().ok());
     let is_end_of_chain = !is_policy && handle.is_none();
+    // A table with `TABLE_PREFIX` belongs to another `cnm trace` that runs at the same time.
     if is_end_of_chain || table.starts_with(TABLE_PREFIX) {
         return None;
     }
@@ -185,6 +187,7 @@ impl Headers {
     #[must_use]
     pub fn parse(ip: &[u8], transport: &[u8]) -> Option<Self> {
         const IPV6_HEADER_LENGTH: u32 = 40;
+        // The numbers passed to `field` are byte offsets in the IPv6 or IPv4 header.
         let is_v6 = ip.first()? >> 4 == 6;
         let source = if is_v6 { IpAddr::from(field::<16>(ip, 8)?) } else { field::<4>(ip, 12)?.into() };
         let destination = if is_v6 { IpAddr::from(field::<16>(ip, 24)?) } else { field::<4>(ip, 16)?.into() };

@@ -77,6 +77,7 @@ fn list_chain(rule: &MatchedRule) -> Result<HashMap<u64, String>, KernelError> {
     // iptables prints no handles, so its lines are matched to the rules by position.
     if let Some(lines) = list_with_iptables(rule)
         && lines.len() == rules.len()
+        // Read the rules again, to be sure that they have not changed while iptables ran.
         && nft.rules(rule.table, &rule.chain)? == rules
     {
         return Ok(rules.iter().map(|rule| rule.handle).zip(lines).collect());
@@ -100,6 +101,7 @@ fn list_with_iptables(rule: &MatchedRule) -> Option<Vec<String>> {
         TableFamily::Ipv6 => "ip6tables-nft",
         _ => return None,
     };
+    // The last argument of `find` is the program's package, and the last argument of `run` is stdin.
     let program = programs::find(name, "iptables").ok()?;
     let output = programs::run(&program, &["-t", rule.table.name, "-S", &rule.chain], "").ok()?;
     Some(output.lines().filter(|line| line.starts_with("-A ")).map(str::to_owned).collect())
@@ -119,6 +121,7 @@ fn list_with_nft(rule: &MatchedRule) -> Option<HashMap<u64, String>> {
     let mut texts = HashMap::new();
     for line in output.lines() {
         if let Some((text, handle)) = line.rsplit_once(" # handle ")
+            // The line that opens the chain has a handle, too.
             && !text.ends_with('{')
         {
             texts.insert(handle.parse().ok()?, text.trim().to_owned());

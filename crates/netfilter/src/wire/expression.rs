@@ -210,6 +210,7 @@ impl Expression {
             Self::Load(Selector::Ct(key), register) => numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]),
             Self::Load(Selector::CtOriginal(key), register) => {
                 numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
+                // 0 is `IP_CT_DIR_ORIGINAL`.
                 data.u8(NFTA_CT_DIRECTION, 0);
             }
             Self::Load(Selector::Payload { base, offset, length }, register) => {
@@ -233,6 +234,7 @@ impl Expression {
                 numbers(&[
                     (NFTA_EXTHDR_SREG, FIRST_REGISTER),
                     (NFTA_EXTHDR_OP, TCP_OPTION),
+                    // The 2-byte MSS follows the option's kind and length bytes.
                     (NFTA_EXTHDR_OFFSET, 2),
                     (NFTA_EXTHDR_LEN, 2),
                 ]);
@@ -299,6 +301,7 @@ impl Expression {
             Self::Lookup(set) => {
                 numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
+                // `anonymous` is an anonymous set's id within the transaction, or 0 for a named set.
                 if set.anonymous != 0 {
                     data.be32(NFTA_LOOKUP_SET_ID, set.anonymous);
                 }
@@ -365,6 +368,7 @@ impl Expression {
                 data.attribute(NFTA_COUNTER_PACKETS, &0u64.to_be_bytes());
             }
             Self::Xtables { name, revision, data: structure, .. } => {
+                // `NFTA_MATCH_*` and `NFTA_TARGET_*` have the same numbers, so this also encodes a match.
                 data.text(NFTA_TARGET_NAME, name);
                 data.be32(NFTA_TARGET_REV, *revision);
                 data.attribute(NFTA_TARGET_INFO, structure);

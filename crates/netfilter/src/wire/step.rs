@@ -74,6 +74,7 @@ impl Step {
             Self::DeleteElement(element) => (MessageType::DelElement, 0, element.set.table),
             Self::FlushSet(table, _) => (MessageType::DelElement, 0, *table),
         };
+        // Write the message's header and the table's name. The step's own attributes follow.
         begin(batch, kind, flags, table);
         match self {
             Self::AddTable(_, "") | Self::DeleteTable(_) => {}

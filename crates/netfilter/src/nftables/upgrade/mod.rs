@@ -143,6 +143,8 @@ pub(crate) fn upgrade_all(nft: &mut Nft) -> Result<(), KernelError> {
 /// Replaces the outdated chains and sets in one transaction: packets pass either the old rules or the new ones.
 pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     if table == INET {
+        // Upgrade the VXLAN rules of 0.1.0-beta. `Caller::Other` postpones that if an overlay uses `overlay-agent`,
+        // because the old agent may still write to the old sets.
         overlays::upgrade(nft, overlays::Caller::Other)?;
     }
 
@@ -235,6 +237,7 @@ impl Upgrade {
                 if let Some(base) = BASES.iter().find(|base| base.sets.contains(&set)) {
                     self.new.add_base(base);
                 }
+                // Keep a set of published ports if its name and type are unchanged.
                 if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == stored {
                     continue;
                 }
@@ -263,6 +266,7 @@ impl Upgrade {
             // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if this set
             // element contains the current handle of firewalld's nftables table. No table has the handle 0.
             self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
+            // Layout 1 does not record the address's interface, so the name is empty.
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
             self.new
                 .elements
@@ -314,10 +318,12 @@ impl Upgrade {
             steps.extend(chain.add_rules());
         }
 
+        // Add each key only once per set: a duplicate would fail the transaction.
         let mut places = HashSet::new();
         let derived = chains.iter().flat_map(SharedChain::elements);
         let new = derived.chain(elements).filter(|element| places.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
+        // Update cnm's accept rules in other programs' tables, too.
         steps.extend(other_tables::correct(nft, &records::accepts(&chains))?);
         Ok(steps)
     }
