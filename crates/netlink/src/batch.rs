@@ -34,6 +34,7 @@ impl Batch {
         let sequence = self.next;
         self.next = self.next.wrapping_add(1);
         self.start = self.bytes.len();
+        // `struct nlmsghdr`: the length (which `pad` fills in), type, flags, sequence number and port id (0).
         self.bytes.extend_from_slice(&0u32.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
         self.bytes.extend_from_slice(&(flags | flags::REQUEST).to_ne_bytes());
@@ -50,6 +51,7 @@ impl Batch {
 
     /// Adds flags to the message that was begun last.
     pub fn add_flags(&mut self, flags: u16) {
+        // `nlmsg_flags` is at offset 6 of the header.
         let at = self.start + 6;
         let flags = read_u16(&self.bytes[at..]) | flags;
         self.bytes[at..at + 2].copy_from_slice(&flags.to_ne_bytes());
@@ -69,6 +71,7 @@ impl Batch {
 
     /// Adds an attribute. A value of more than 65,531 bytes is cut off.
     pub fn attribute(&mut self, kind: u16, value: &[u8]) {
+        // The length includes the attribute's 4-byte header.
         let length = u16::try_from(4 + value.len()).unwrap_or(u16::MAX);
         self.bytes.extend_from_slice(&length.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());

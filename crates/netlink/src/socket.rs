@@ -59,6 +59,7 @@ impl Netlink {
 
     /// Joins a multicast group. [`Netlink::receive_now`] returns its events.
     pub fn join(&mut self, group: u32) -> io::Result<()> {
+        // Only a bound socket receives events. With port id 0, the kernel chooses the id.
         self.socket.bind(&SocketAddr::new(0, 0))?;
         self.socket.add_membership(group)
     }
@@ -79,6 +80,7 @@ impl Netlink {
     /// request has.
     pub const fn batch_for_other_process(&mut self) -> Batch {
         self.sequence = self.sequence.wrapping_add(1);
+        // Flip the highest bit, to stay far from the numbers of the following requests.
         Batch::new(self.sequence ^ (1 << 31))
     }
 
@@ -174,6 +176,7 @@ impl Netlink {
         let mut has_received = true;
         while missing > 0 && has_received {
             has_received = self.receive_now(|message| {
+                // An index beyond this batch belongs to a late reply to an earlier request.
                 let index = message.sequence.wrapping_sub(batch.first) as usize;
                 if index < replies.len() {
                     match acknowledgement(&message) {
