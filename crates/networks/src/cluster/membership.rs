@@ -112,6 +112,7 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     }
 
     let current_token = self::token()?;
+    // One common key is enough: during a key rotation, the two lists differ.
     let has_key = current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
     if is_unanswered_join(&current_token)? {
         replace_configuration(runtime, &current_token, token)?;
@@ -172,7 +173,7 @@ fn are_own_addresses(addresses: &[IpAddr]) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Whether the agent's configuration is left from a [`join`] to which no other host has ever answered. `current_token`
+/// Whether an earlier [`join`] wrote the agent's configuration, but no other host has ever answered. `current_token`
 /// holds the port and the keys of that configuration.
 fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     let has_contact = agent_files::remembers_hosts()
@@ -278,6 +279,8 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
 /// Fails if this host has a container in an overlay. `cnm cluster leave` calls this only if the agent is stopped,
 /// because a running agent does the check itself.
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
+    // Check the agent's overlays: those with a configuration file here, and those in which this host has reserved
+    // address ranges.
     let configured = store::networks(runtime)?.into_iter().filter(|network| definitions::definition(network).is_some());
     let names: BTreeSet<String> =
         configured.map(|network| network.name).chain(agent_files::claimed_networks()).collect();
@@ -342,6 +345,7 @@ fn start(runtime: &Runtime) -> Result<Started, Error> {
         return Ok(Started::ByUser(agent::find_program()?));
     }
 
+    // Wait until the agent answers, with any status.
     wait_for_status(|_| true)?;
     store::networks(runtime)?.iter().for_each(definitions::define_existing);
     Ok(Started::Running)

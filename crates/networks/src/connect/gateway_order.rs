@@ -84,6 +84,7 @@ impl<'a> GatewayOrder<'a> {
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;
+        // An interface that no CNI network has created gets the default gateway priority, 0.
         let priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
         for family in Family::BOTH {
             let mut routes = default_routes(&mut kernel, family)?;

@@ -55,6 +55,7 @@ pub fn update_all(runtime: &Runtime) {
         && let Ok(attachments) = runtime.attachments()
     {
         for path in names.iter().map(|name| linux::named_netns::path(name)) {
+            // Pass no attachments for a deleted sandbox, so that `update` deletes its files.
             let attachments = if path.exists() { attachments.as_slice() } else { &[] };
             update(runtime, &path.to_string_lossy(), attachments);
         }
@@ -66,6 +67,7 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
     let mut servers = Vec::new();
     let mut search = Vec::new();
     let mut options = Vec::new();
+    // A result without `cniVersion` is parsed as version 0.1.0.
     for result in attachments.filter_map(|attachment| parse_result(attachment.result.as_ref()?, Version::V0_1_0).ok()) {
         let dns = result.dns;
         add_new(&mut servers, dns.nameservers);

@@ -60,6 +60,7 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }
     let defaults = Defaults::for_network(runtime, &new.name, new.driver)?;
+    // Copy the defaults that suit the user's flags into `new.options`.
     let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, defaults);
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
@@ -72,6 +73,7 @@ fn create_with_defaults(
     flags: &CreateOptions,
     defaults: &Defaults,
 ) -> Result<NetworkConfig, NetworkError> {
+    // The option `mode=unmanaged` turns the bridge driver into `Driver::UnmanagedBridge`.
     new.driver = new.driver.with_mode(&new.options)?;
     let driver = new.driver;
     let name = &new.name;
@@ -93,6 +95,7 @@ fn create_with_defaults(
         Some(network) if network.name == *name => return Err(store::name_in_use(network).into()),
         _ => {}
     }
+    // For `--ignore`, an overlay of this name on other hosts also counts as an existing network.
     if flags.ignore
         && driver != Driver::Overlay
         && let Some(overlay) =
@@ -104,6 +107,7 @@ fn create_with_defaults(
 
     let conflist = build_conflist(runtime, &new, flags, &networks)?;
     let network = conflist.to_network(&runtime.config_dir)?;
+    // The burst of each bandwidth limit must hold at least one packet.
     check_bursts(&network)?;
 
     // containerd and CRI-O use the directory's first file as the pod network. The prefix `zz-` sorts this file last, so
@@ -115,6 +119,7 @@ fn create_with_defaults(
     }
     store::conflist::check_order(&runtime.config_dir, &file)?;
 
+    // Refuse a bridge that another network already uses.
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
     check_host(runtime, flags, driver, &network, defaults)?;
@@ -165,6 +170,7 @@ fn build_conflist(
 ) -> Result<Conflist, NetworkError> {
     let mut new = requested.clone();
     new.dns = requested.dns && has_dns(runtime);
+    // Copy the omitted settings from the cluster's overlay of the same name, if there is one.
     definitions::inherit_options(&mut new);
     if new.internal && !requested.internal {
         runtime.note(format!("{} is created with --internal, as on the other hosts", new.name));
@@ -205,6 +211,7 @@ fn check_host(
     let name = &network.name;
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
+    // `name_option` replaces the plugin's key in an error with the option that the user has typed.
     match checked.map_err(|error| name_option(error, &network.metadata.options, interface_option)) {
         Err(error) if is_invalid_configuration(&error.error) => return Err(error),
         Err(NetworkError { error, .. }) if error.code == Code::LimitedConnectivity => {

@@ -45,6 +45,8 @@ impl CreateSettings {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
+        // After a failure, `parse_typed` tries again with typographic characters, such as curly quotes, replaced by
+        // ASCII.
         let settings: Self = text::parse_typed(text, |text| toml::from_str(text))
             .map_err(|error| Error::config(error.to_string()).with_details(EXAMPLE))?;
         for pool in settings.default_address_pools.iter().flatten() {
@@ -73,6 +75,7 @@ impl CreateSettings {
 /// Checks that a key of `default-network-opts` names a network driver. The error suggests the right name.
 fn check_driver(name: &str) -> Result<(), Error> {
     let Err(expected) = parse_driver(name) else { return Ok(()) };
+    // The user may have written a driver's podman name, such as `cnm-bridge`.
     let advice = match DRIVERS.iter().find(|(podman_name, _)| *podman_name == name) {
         Some((_, driver)) => format!("use {}: its options are also for podman's {name}", driver.name()),
         None => most_similar(name, &Driver::ALL.map(Driver::name))

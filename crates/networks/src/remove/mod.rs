@@ -124,6 +124,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
+    // cnm sets up an `ingress` overlay by briefly connecting an empty sandbox. A killed process may have left that
+    // sandbox connected.
     ingress::remove_stale_sandbox(runtime, network)?;
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
@@ -183,6 +185,7 @@ fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_u
         refuse_running(&network.name, &attachments)?;
     }
     let locator = Locator::default();
+    // `resolve` corrects or clears an outdated namespace path, so that DEL cannot delete another container's links.
     attachments.iter().try_for_each(|attachment| detach(runtime, &locator.resolve(attachment)))
 }
 

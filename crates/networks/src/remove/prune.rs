@@ -126,6 +126,7 @@ pub fn wait_for_deleted_sandboxes(runtime: &Runtime) -> Result<(), Error> {
     dns::close_deleted_sandboxes();
     // Poll, because the host gets no notification when the namespace of a macvlan container is destroyed.
     try_wait_until(DELETION_TIMEOUT, DELETION_INTERVAL, || {
+        // Open no sandbox (first `None`), and list the endpoints of all networks (second `None`).
         let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, None)?;
         deleted.retain(|attachment| connected.iter().any(|endpoint| has_endpoint(attachment, endpoint)));
         Ok(deleted.is_empty())
@@ -152,6 +153,7 @@ pub fn unused_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
         network.metadata.origin == Origin::Cnm
             && !has_ingress(network)
             && !used_networks.contains(&network.name)
+            // Also keep a network in which a reference plugin has connected a container that cnm does not know.
             && matches!(unknown::find_veth(runtime, network, &attachments), Ok(None))
     });
     Ok(networks)
@@ -166,6 +168,7 @@ pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Resul
     cni::validate_network_name(&name)?;
     Pruner::with_lock(runtime, options, &name, |pruner| match store::network(runtime, &name) {
         Ok(network) => pruner.prune_network(&network),
+        // The network has no usable configuration, but may have left state behind.
         Err(error) if error.code == Code::InvalidConfig => {
             let report = pruner.prune_without_configuration(&name)?;
             if report.is_empty() { Err(error) } else { Ok(report) }
@@ -257,6 +260,7 @@ impl<'a> Pruner<'a> {
 
     /// Calls DEL for a network's stale attachments, and then the GC of its plugins.
     pub(crate) fn prune_network(&self, network: &NetworkConfig) -> Result<Report, Error> {
+        // Fail before changing anything if `cniVersion` is unknown.
         network.known_version()?;
         let mut report = Report::new(&network.name);
         let mut errors = self.detach_invalid(&mut report);
@@ -300,6 +304,7 @@ impl<'a> Pruner<'a> {
     /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
+        // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {
@@ -373,6 +378,7 @@ impl<'a> Pruner<'a> {
     }
 
     fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
+        // Correct or clear an outdated namespace path, so that DEL cannot delete another container's links.
         let resolved = self.locator.resolve(attachment);
         let _lock = lock(&resolved.netns)?;
         detach(self.runtime, &resolved)

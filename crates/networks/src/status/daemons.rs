@@ -54,6 +54,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         let state = if is_active { "running" } else { examine_inactive_unit(findings, name, Need::Required) };
         daemons.push(Daemon { name, state });
     }
+    // Record that this check has run, whether or not it has found problems.
     findings.note("daemons", Ok(()));
     daemons
 }
