@@ -115,6 +115,7 @@ impl<'a> Arrival<'a> {
         let Some(Tunnel { device, peer, source_mac, destination_mac }) = &self.tunnel else {
             return self.entrance.inject(&mut self.injector, packet);
         };
+        // The VXLAN header: a word of flags, then the VNI in the upper 24 bits of the second word.
         let mut data = [VALID_VNI, device.vni << 8].map(u32::to_be_bytes).concat();
         data.extend(Injector::frame(*source_mac, *destination_mac, packet));
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
@@ -126,6 +127,7 @@ impl<'a> Arrival<'a> {
     /// errors are dropped before they leave.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_answer = matches!(signature.role, Role::Reply | Role::Error);
+        // With a tunnel, drop the reply only once it is wrapped in VXLAN.
         if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }
@@ -147,6 +149,7 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
     let is_uplink = |link: &&Link| {
         link.name != "lo"
             && link.kind != LinkKind::Dummy
+            // These link groups mark cnm's own links, such as bridges and veths.
             && !is_shared_group(link.group)
             && !is_endpoint_group(link.group)
     };
@@ -166,6 +169,7 @@ fn find_tunnel(
 ) -> Result<Option<Tunnel>, Error> {
     let entries = host.neighbour_tables()?;
     let gateway = host.route_to(source)?.and_then(|route| route.gateway);
+    // The frame comes from `source` itself if that is a neighbour, or else from the next hop towards it.
     let Some(source_mac) = find_neighbour(&entries, source).or_else(|| find_neighbour(&entries, gateway?)) else {
         return Ok(None);
     };

@@ -19,11 +19,13 @@ use crate::report::{Cause, CauseKind};
 fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     let checkpoint = hop.checkpoint;
     let mut input = checkpoint.input;
+    // A bridge hook reports the port as the input link, but routing sees the bridge itself.
     if checkpoint.layer == Layer::Bridge
         && let Some(port) = hop.namespace.links.get(&input)
     {
         input = port.master;
     }
+    // A locally generated packet has no input link (0). Routing rules match it as `iif lo`.
     let name = if input == 0 { "lo" } else { hop.namespace.link_name(input) };
     let from = Some((checkpoint.headers.source.ip(), input, name));
     Packet { to: checkpoint.headers.destination.ip(), from, mark: checkpoint.mark }
@@ -74,6 +76,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     let Some(route) = namespace.routing_table()?.route(packet)? else {
         return explain_refusal(namespace, packet, origin);
     };
+    // Unlike with IPv4, an IPv6 route lookup succeeds even if forwarding is off.
     if !is_local && packet.to.is_ipv6() && namespace.read_proc(&format!("sys/{IPV6_FORWARDING}")) == "0" {
         let text = format!("the sysctl {IPV6_FORWARDING}=0 {} drops the packet to {}", namespace.place(), packet.to);
         return Ok(Cause::new(CauseKind::Routing, text).with_advice(FORWARDING_ADVICE));
@@ -98,6 +101,7 @@ pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin:
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));
+    // The packet length 0 skips the MTU check.
     if let Some(cause) = link.filter(|link| !link.up).and_then(|link| find_link_fault(namespace, link, 0)) {
         return Ok(cause);
     }
