@@ -28,6 +28,7 @@ impl<C: Chained> Default for ChainedPlugin<C> {
     }
 }
 
+/// Connects to the kernel, and parses the plugin's configuration. GC and STATUS have no `sandbox`.
 fn open<C: Chained>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux, C), Error> {
     call::open(C::TYPE, request, sandbox, |context| C::parse(request, context))
 }
@@ -56,16 +57,19 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
         let previous = required_prev_result::<C>(request)?;
+        // The sandbox is the namespace at `CNI_NETNS`. `Isolation::Private` refuses the host's namespace.
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         add_chained(&plugin, &mut linux, &call::owner(request), previous)
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
+        // A deleted sandbox is no error. If `opened` is an error, still clean up the host, and report it at the end.
         let (sandbox, opened) = call::remaining_sandbox(request, Isolation::Private);
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let mut failures = Failures::default();
         failures.add(opened);
+        // An invalid prevResult must not prevent the cleanup.
         let previous = request.prev_result().unwrap_or_default();
         failures.add(del_chained(&plugin, &mut linux, &call::owner(request), previous));
         failures.into_result()
@@ -96,6 +100,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
+        // `unavailable` gives an internal error the code 50, which means that ADD would fail.
         let (mut linux, plugin) = open::<C>(request, None).map_err(call::unavailable)?;
         check_needs(&mut linux, plugin.needs(), call::problems(request))
     }
