@@ -47,6 +47,7 @@ pub struct Peer {
 
 /// Derives the MAC address of a node's VXLAN device from the node's name.
 pub(crate) fn mac_of(node: &str) -> Mac {
+    // Use the first six bytes of the name's hash.
     let [octets @ .., _, _] = u64::from_str_radix(&OwnerTag::short_hash(node), 16).unwrap_or_default().to_be_bytes();
     Mac::local(octets)
 }
@@ -64,6 +65,7 @@ impl Peer {
         if remote.pod_cidrs.is_empty() {
             return None;
         }
+        // This node's first address decides whether the tunnel uses IPv4 or IPv6.
         let tunnel_family = Family::of(local.all_addresses().next()?);
         let address = remote.all_addresses().find(|address| Family::of(*address) == tunnel_family);
         let reported_address = remote.addresses.iter().copied().find(|address| Family::of(*address) == tunnel_family);
