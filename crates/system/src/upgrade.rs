@@ -49,6 +49,7 @@ impl Relaunch {
         let output = |number| process.descriptor(number).map_or_else(|_| Stdio::null(), Stdio::from);
         command.stdin(Stdio::null()).stdout(output(STDOUT_FILENO)).stderr(output(STDERR_FILENO));
 
+        // The child starts its own session (`detach`), and then enters the old daemon's context.
         let context = ProcessContext::of(process)?;
         // SAFETY: the closure runs in the forked child before exec. It neither allocates nor takes a lock.
         unsafe { command.pre_exec(move || detach().and_then(|()| context.enter())) };
@@ -66,6 +67,7 @@ impl ProcessContext {
         let ids = |field: &str| -> Vec<u32> {
             process.status(field).unwrap_or_default().split_whitespace().filter_map(|id| id.parse().ok()).collect()
         };
+        // The first id in these lines of `/proc/PID/status` is the real id.
         let (Some(&user), Some(&group)) = (ids("Uid").first(), ids("Gid").first()) else {
             return Err(io::Error::other("the process has ended"));
         };
