@@ -38,6 +38,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         // Disconnect stopped containers before calling `prune`. The kernel destroys a deleted namespace with a delay,
         // and until then `prune` would treat the container as running.
         let has_ended = |attachment: &&Attachment| {
+            // With Docker before version 27, a killed `Join` leaves the endpoint in a temporary namespace.
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);
@@ -103,9 +104,11 @@ pub(crate) fn is_endpoint(network: &NetworkConfig, attachment: &Attachment) -> b
 /// Disconnects an endpoint for which Docker will not call the driver any more.
 pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment: &Attachment) -> Result<(), Error> {
     let _locks = (lock_network(&network.name, LockMode::Exclusive)?, lock(&attachment.netns)?);
+    // Another process may have disconnected the endpoint during the wait for the locks.
     if let Some(current) = runtime.cache.read_again(attachment) {
         detach(runtime, &current)?;
     }
+    // Delete the temporary namespace that `Join` uses with Docker before version 27.
     before_27::remove_temporary(&attachment.container_id)?;
     saved::delete(&saved::endpoint_path(&network.metadata.id, &attachment.container_id))
 }

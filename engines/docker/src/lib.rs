@@ -59,6 +59,7 @@ fn serve() -> Result<(), Error> {
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     // stdin is not a socket if a user has started the driver by hand.
     if connection.local_addr().is_err() {
+        // Suggest a `docker network create` command. Given no subnets (`&[]`), `command` picks a free one.
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
             .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
     }
