@@ -59,6 +59,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
 /// without the `resolvConf` file.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED)?;
+    // No file has an empty name, so this deletes all stamps.
     remove_stamps_except("")
 }
 

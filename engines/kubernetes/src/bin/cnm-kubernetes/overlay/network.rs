@@ -36,6 +36,7 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
         if has_agent
             && wanted != applied
             && let Some(text) = &wanted
+            // `report` logs an error, and returns `Some` only on success.
             && failure.report(apply(text).await).is_some()
         {
             log::info(format!("this node has the network {NETWORK}"));
