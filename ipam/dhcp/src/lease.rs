@@ -23,6 +23,7 @@ impl LeaseOwner {
     /// hardware address".
     pub(crate) fn client_id(&self) -> Vec<u8> {
         let mut text = format!("\0{}/{}/{}", self.container, self.network, self.ifname).into_bytes();
+        // A DHCP option holds at most 255 bytes.
         text.truncate(255);
         text
     }
