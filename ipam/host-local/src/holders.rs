@@ -20,8 +20,8 @@ const MAX_WORD: usize = 255;
 /// The keys of `CNI_ARGS` that distinguish containers with the same name in Kubernetes and Nomad.
 const SCOPE_KEYS: [&str; 3] = ["K8S_POD_NAMESPACE", "NOMAD_NAMESPACE", "NOMAD_JOB_ID"];
 
-/// A container's id and name, by which ADD recognizes the container later. A restarted container has the same id, and a
-/// recreated container has the same name.
+/// A container's id and name, which let a later ADD recognize the container. A restarted container has the same id, and
+/// a recreated container has the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The container's id, or an empty string if it is unknown.

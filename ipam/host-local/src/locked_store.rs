@@ -59,6 +59,7 @@ impl<F: FileSystem> Store<F> {
         let now = wall_clock();
         let mut earlier = Index::open_earlier(files, &paths.index, directory, boot);
         self.retain(&mut |reservation, modified| {
+            // Returning true keeps the file.
             let Reservation::Container { id, .. } = reservation else { return true };
             let is_earlier = modified < oldest
                 || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
@@ -137,6 +138,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     Reservation::Container { id, .. } if id != owner.container => is_wrong = true,
                     Reservation::Container { ifname: "", .. } => owned.legacy.push(address),
                     Reservation::Container { ifname, .. } if ifname == owner.ifname => owned.exact.push(address),
+                    // The address belongs to another interface of the same container.
                     Reservation::Container { .. } => {}
                     Reservation::Incomplete | Reservation::Other => is_wrong = true,
                 }
@@ -212,6 +214,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
         if self.index.oldest >= boot && wall_clock().abs_diff(self.index.built) < REREAD_INTERVAL {
             return Ok(false);
         }
+        // `Other` is a file that names no container, such as an administrator's note. It is never released.
         self.retain(&mut |reservation, modified| modified >= boot || reservation == Reservation::Other)?;
         Ok(true)
     }
