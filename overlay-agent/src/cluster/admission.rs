@@ -25,19 +25,19 @@ const RELAY_TIME: Duration = Duration::from_millis(1300);
 /// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
 
-/// The agent's decision whether this host may use a network, for which the plugin asks with a [`Check`].
+/// The agent's response to the plugin's [`Check`] request: whether this host may use a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
     /// The decision depends on other hosts: ask again when something has changed.
     Pending,
     /// The network, or a requested address, conflicts with another host.
     Refused(Problem),
-    /// This host can take part in the network, with its host subnets if it has any.
+    /// This host may use the network. The value holds the address ranges reserved for this host's containers, if any.
     Accepted(Option<HostSubnets>),
 }
 
-/// Checks that a network agrees with the cluster's definition, and that no other host uses this host's tunnel address
-/// or an address range that this host's configuration sets.
+/// Checks that no other host uses this host's tunnel address or configured address ranges. Unless the container is
+/// already connected, the network must also agree with the cluster's definition (`decision`).
 pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let Check { vni, definition, local, .. } = check;
     let decision = members.decide(&definition.name);

@@ -68,7 +68,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Starts the gossip between the hosts, and contacts the seeds. `wake` is notified when another host has changed.
+    /// Starts the membership gossip (instance 0), and contacts the seeds. `wake` is notified when another host changes.
     pub(super) async fn start(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
@@ -267,8 +267,8 @@ impl Members {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
-    /// Like [`Members::others`], but without this host's own stale entry, which remains briefly after an address
-    /// change.
+    /// Like [`Members::others`], but without this host's stale entry from before an address change. An entry with this
+    /// host's id counts only if its heartbeats keep arriving (`outlives_relay_delay`): it is then a cloned machine.
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
@@ -314,9 +314,9 @@ impl Members {
     /// Returns the VXLAN tunnel address (VTEP) for a network whose configuration sets none: normally the agent's own
     /// address.
     ///
-    /// Returns `None` if another host's tunnel address differs from its agent's address, or may differ because that
-    /// host runs a version before 0.2.0. The plugin then takes an address of the default route's link, like them, so
-    /// that all tunnels use the same underlay.
+    /// Returns `None` if another host's tunnel address differs from that host's agent address, or may differ because
+    /// the host runs a version before 0.2.0. The plugin then takes an address of the default route's link, as such
+    /// hosts do, so that all tunnels use the same underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let differs = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;

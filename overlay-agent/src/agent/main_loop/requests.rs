@@ -145,9 +145,9 @@ impl Agent<'_> {
         admission
     }
 
-    /// Reserves host subnets in the `ingress` networks whose containers were connected before the agent's first start.
-    /// The routing mesh needs the reservation, and these containers' ADD could not request it. Returns whether there
-    /// were any such networks.
+    /// Reserves address ranges (host subnets) for containers that were connected before the agent's first start, when
+    /// ADD had no agent to ask. Only networks with `ingress` are handled, because their routing mesh needs the
+    /// reservation. Returns whether any network needed one.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         // Wait until the agent has read this host's containers from the kernel.
         if !self.cluster.is_published() {
