@@ -67,6 +67,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     ];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
+        // `cni0` is the default name of the bridge.
         Self::named(request, context, "cni0")
     }
 
@@ -101,6 +102,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     }
 
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
+        // `port` is the name of the veth pair's end on the host.
         let port = owner.host_link();
         let mac = self.mac.unwrap_or(mac);
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
@@ -139,12 +141,14 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             interfaces: vec![on_host(self.bridge.clone()), on_host(owner.host_link()), in_sandbox],
             ..lease
         };
+        // ADD waits until `port` forwards frames, unless the interface stays down (`disableContainerInterface`).
         let mut join = Join { port: (!self.stay_down).then(|| owner.host_link()), ..Join::default() };
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
         }
 
         if self.ipam.is_some() {
+            // Add the gateways and default routes that the configuration asks for.
             lease::complete(self, &mut result)?;
             join.network = self.gateway_resources(&result);
             if self.vlan != 0 && self.is_gateway {
@@ -217,8 +221,8 @@ impl Bridge {
 
     /// Enables hairpin mode, so that containers reach their own published ports.
     ///
-    /// With `bridge-nf-call-iptables`, DNAT happens inside the bridge, and such a frame must leave by the bridge port
-    /// by which it came in. Only hairpin mode allows that.
+    /// With `bridge-nf-call-iptables`, DNAT happens inside the bridge, so such a frame must enter and leave through the
+    /// same bridge port. Only hairpin mode allows that.
     #[must_use]
     pub const fn with_hairpin(mut self) -> Self {
         self.hairpin = true;
