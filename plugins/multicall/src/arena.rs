@@ -105,6 +105,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
         // Only the most recent allocation can be reclaimed. Earlier allocations stay reserved until the process exits.
         let start = self.end(pointer, 0);
         let end = self.end(pointer, layout.size());
+        // The exchange fails unless this piece is the most recent one.
         let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);
     }
 
