@@ -80,12 +80,14 @@ impl Portmap {
         if requested.is_none() && parsed.ingress {
             requested = Some(Backend::Nftables);
         }
+        // STATUS gets no ports, but must check the backend that ADD would use.
         if !parsed.mappings.is_empty() || request.command == Command::Status {
             parsed.backend = match requested {
                 Some(backend) => Some(backend),
                 None => Some(default_backend(context)?),
             };
         }
+        // Show nerdctl which of its automatic host ports are taken (see `NERDCTL_PORTS`).
         parsed.copies_to_iptables = requested.is_none()
             && parsed.backend == Some(Backend::Nftables)
             && is_nerdctl(request)
