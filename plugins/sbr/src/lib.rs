@@ -35,6 +35,7 @@ Keys:
   gateways        at most one IPv4 and one IPv6 address, instead of the gateways of the addresses
   addSourceHints  true: the main table keeps the routes to the subnets of the interface";
     const KEYS: &'static [&'static str] = &["table", "gateways", "addSourceHints"];
+    /// The error message for a call without prevResult.
     const UNCHAINED: &'static str = "This plugin must be called as chained plugin";
 
     fn parse(request: &Request, _context: &Context<'_>) -> Result<Self, Error> {
@@ -76,6 +77,7 @@ impl SourceRouter {
     /// route's gateway, or the gateway listed with `ip`.
     fn gateway(&self, ip: &Ip, previous: &AddResult) -> Option<IpAddr> {
         let configured = self.gateways.iter().find(|gateway| gateway.is_ipv4() == ip.address.addr().is_ipv4());
+        // Consider only default routes of the main table that have no metric (`priority`).
         let of_default_route = previous
             .routes
             .iter()
