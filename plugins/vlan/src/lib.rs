@@ -64,6 +64,7 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
             netns: *netns,
             name: name.clone(),
             mtu: self.mtu,
+            // ADD does not create a missing parent.
             created_as: None,
         };
         Network {
@@ -89,7 +90,9 @@ Keys: master (required), vlanId (0 to 4094), linkInContainer, mtu, ipam, dns";
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
         let endpoint = if self.ipam.is_some() {
+            // All addresses belong to entry 0 of `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
+            // Add the addresses and routes, and announce the addresses to the neighbours (gratuitous ARP).
             announced_link_resources(link, &result)
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
