@@ -397,6 +397,7 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
             }),
         );
     }
+    // Omit this host's own address, and the other address family.
     subnets.retain(|net| net.addr() != local && net.addr().is_ipv4() == local.is_ipv4());
     Ok(subnets)
 }
