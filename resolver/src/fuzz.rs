@@ -28,6 +28,7 @@ thread_local! {
         // Each line is `ID IPV4 IPV6 NAMES`. `@HOST/` marks a remote container. A local container's last name is the
         // hash that identifies its attachment, here `tag`.
         let remote = (0..100).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} a\n"));
+        // The first argument holds the previous lines: there are none.
         network.replace_containers("", &("c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>()));
         Rc::new(network)
     };
@@ -38,6 +39,7 @@ thread_local! {
 /// # Panics
 /// If the response is too long, or does not belong to the query.
 pub fn handle_message(message: &[u8]) {
+    // 1232 bytes is the usual EDNS limit, which avoids IP fragmentation.
     for (transport, max_length) in [(Transport::Udp, 1232), (Transport::Tcp, 65_535)] {
         let query = match Query::parse(message, transport) {
             Ok(query) => query,
@@ -90,6 +92,7 @@ fn simulate_server(input: &mut &[u8], query: &Rc<Query>, rank: usize, health: &R
     let message = input.split_off(..input.len().min(usize::from(length / 2))).unwrap_or_default();
     // Half of the messages begin like a response, so that random input gets past the check of the id.
     let message = match message {
+        // 0x81 sets the header flags QR (response) and RD.
         [rcode, rest @ ..] if length % 2 == 1 => [&FORWARDED_ID[..], &[0x81, *rcode], &QUERY[4..], rest].concat(),
         _ => message.to_vec(),
     };
