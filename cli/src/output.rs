@@ -154,6 +154,7 @@ impl Style {
 pub(crate) fn sort_key(name: &str) -> String {
     let mut key = String::new();
     let mut digits = String::new();
+    // Pad each number with zeros to 20 digits. The appended NUL ends a number at the end of the name.
     for character in name.chars().chain(['\0']) {
         if character.is_ascii_digit() {
             digits.push(character);

@@ -131,6 +131,7 @@ fn list(style: Style) -> Result<Output, Error> {
         status.version.clone().unwrap_or_default(),
     ];
     let rows = [this_host].into_iter().chain(status.hosts.iter().map(host_row));
+    // With an unlimited width, `fit` only makes each cell one line without control characters.
     let rows: Vec<_> = rows.map(|row| row.map(|text| fit(text.trim(), usize::MAX))).collect();
     let text = style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "HOST SUBNETS", "VERSION"], &rows);
 

@@ -215,6 +215,7 @@ fn next_step(plugin_dir: &Path) -> String {
     text += "next: to connect several hosts, run `cnm cluster init` on the first one. To create a network:\n";
     let mut has_runtime = false;
     for (program, commands) in FIRST_NETWORK {
+        // The second argument is a package name for the error message, which is not used here.
         if programs::find(program, program).is_ok() {
             has_runtime = true;
             text += &format!("  with {program}: {commands}\n");

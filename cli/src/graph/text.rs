@@ -70,6 +70,7 @@ fn draw_container(container: &Container, name_width: usize, branch: Branch, styl
     let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
     let mut text = String::new();
+    // The branch takes 3 columns, and the gap after the name takes 2.
     for (number, line) in wrap(words.map(String::as_str), "  ", WIDTH - name_width - 5).iter().enumerate() {
         let (start, name) = if number == 0 { (branch, fit(&container.name, NAME_WIDTH)) } else { (bar, String::new()) };
         let padding = " ".repeat(name_width - name.chars().count());
