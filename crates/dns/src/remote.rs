@@ -42,6 +42,7 @@ impl Directory {
                 self.write_host(network, host, &text_of(&lines))?;
             }
         }
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's main file.
         upgrade::copy_remote_for_aardvark(self, network)
     }
 
