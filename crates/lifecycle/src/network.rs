@@ -36,6 +36,7 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     let mut failures = Failures::default();
     failures.add(delete_shared(lock.kernel(), name, network));
     drop(lock);
+    // Remove the subnets from their firewalld zone without the host lock, because firewalld can be slow.
     failures.add(kernel.firewall().remove_from_zones(name));
     failures.into_result()
 }
@@ -47,6 +48,7 @@ fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLi
         // This network creates no container interfaces, so it has no bridge or rules to delete either. Return true, so
         // that the caller skips the clean-up.
         EndpointLinks::None => true,
+        // The bridge index 0 searches all links of the host.
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
             match kernel.link(Netns::Host, &LinkName::Name(bridge.clone()))? {

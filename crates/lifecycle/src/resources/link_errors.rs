@@ -15,6 +15,7 @@ use crate::session::Session;
 
 /// Returns the error for an existing link that has the name in `spec`, but other settings.
 pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: &str) -> Error {
+    // The link group shows whether cnm has created the link for this network.
     let advice = if link.group == shared_group(network) {
         format!(
             "to use the new configuration, remove it with: ip link del {}; the next ADD creates it again",
@@ -55,6 +56,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
     let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
     let parent_index = session.link(Netns::Host, parent).ok().flatten().map_or(0, |link| link.index);
     let has_id = |link: &Link| link.kind == spec.kind && link.parent == parent_index && link.parent_netns.is_none();
+    // The master index 0 selects all links.
     match session.kernel.links(Netns::Host, 0).ok().and_then(|links| links.into_iter().find(has_id)) {
         Some(link) => {
             Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
@@ -167,6 +169,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
 /// first match shows which of the two kinds the parent has: it cannot have both.
 fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_macvlan_or_ipvlan = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
+    // A macvlan on top of a macvlan gets the lower macvlan's parent, and ipvlans behave alike.
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
     let is_on_parent = |link: &Link| is_macvlan_or_ipvlan(link) && link.parent == real_parent;
     let local_links = session.kernel.links(parent.netns, 0).ok()?;
@@ -177,6 +180,7 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
         return None;
     }
     let wanted = &mut |other: &OtherNetns| other.link.parent_netns.is_none() && is_on_parent(&other.link);
+    // Search the containers' namespaces, among links of every kind (`None`).
     match session.kernel.find_in_other_netns(None, wanted) {
         Ok(SearchResult::Found(other)) => Some(other.link),
         _ => None,

@@ -39,6 +39,7 @@ impl<D: Driver> Verbs<'_, D> {
         let previous = &required_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
         let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
+        // Drop the resources that a check with this `scope` does not cover.
         scope.limit(&mut endpoint.resources);
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
@@ -54,6 +55,7 @@ impl<D: Driver> Verbs<'_, D> {
         }
 
         let mut network = driver.network().resources;
+        // Do not require objects that the network lacks only because an earlier release has set it up.
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
@@ -96,6 +98,7 @@ impl<D: Driver> Verbs<'_, D> {
         let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
         // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
         intents.retain(|intent| renamed.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
+        // Use the interface names that netfilter matches, for example the primary name instead of an altname.
         firewall::use_kernel_names(session, &mut intents)?;
         firewall::check(session.kernel, owner, &intents)
     }

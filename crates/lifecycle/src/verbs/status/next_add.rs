@@ -35,6 +35,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
             }
             SharedResource::Address { link, address, force } => {
                 refuse_disabled_ipv6(session, link, address.net)?;
+                // With `force`, ADD replaces a conflicting address instead of failing.
                 if !force {
                     refuse_other_address(session, link, address.net, &join.network)?;
                 }
@@ -66,6 +67,7 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
     }
 
     let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
+    // Use the interface names that netfilter matches, for example the primary name instead of an altname.
     firewall::use_kernel_names(session, &mut intents)?;
     firewall::refuse_conflicts(session.kernel, owner, &intents)
 }
