@@ -128,7 +128,8 @@ impl RoutingTable {
         Ok(name_route(&text, route.table, &self.rules_for(packet)?))
     }
 
-    /// Names the route, policy rule or sysctl because of which [`RoutingTable::route`] finds no route for a packet.
+    /// Explains why [`RoutingTable::route`] finds no route for a packet: names the responsible route, policy rule or
+    /// sysctl.
     pub fn describe_refusal(&mut self, packet: Packet<'_>) -> Result<String, KernelError> {
         if let Some(refusal) = self.find_refusal(packet)? {
             return Ok(refusal);
