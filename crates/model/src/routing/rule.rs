@@ -26,7 +26,7 @@ const TO_SUBNET: u32 = 1025;
 /// Priority of the rules that drop all other packets of an internal network.
 const TO_OTHERS: u32 = 1026;
 
-/// Priority of the rule by which packets from the overlays' WireGuard device reach the host.
+/// Priority of the rule that lets packets from the overlays' WireGuard device reach the host.
 const FROM_TUNNEL_TO_HOST: u32 = 1027;
 /// Priority of the rules for packets that may enter the overlays' WireGuard device.
 const INTO_TUNNEL: u32 = 1028;
