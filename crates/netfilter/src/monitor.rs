@@ -125,6 +125,7 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
     let is_own = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
+        // Ignore the temporary tables of `cnm trace`.
         _ if table.starts_with(tracer::TABLE_PREFIX) => None,
         Event::TableDeleted if table == INET.name => Some(FirewallDamage::TableDeleted),
         Event::TableDeleted if is_own => Some(FirewallDamage::RulesDeleted),

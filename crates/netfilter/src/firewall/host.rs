@@ -130,6 +130,7 @@ impl HostFirewall {
     /// Upgrades cnm's tables if their layout is outdated. Every verb except CHECK calls this before it reads the
     /// tables.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
+        // Opening the socket fills `self.versions`.
         self.nft()?;
         let versions = std::mem::take(&mut self.versions);
         let Some(nft) = self.nft()? else { return Ok(()) };
@@ -256,7 +257,8 @@ impl HostFirewall {
             return;
         }
 
-        // Ignore the error: the iptables backend must also work on kernels that lack nftables modules.
+        // These rules need no accept rules, so the extra requests and the callback are empty. Ignore the error: the
+        // iptables backend must also work on kernels that lack nftables modules.
         let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new())).unwrap_or_default();
         self.note(installed);
     }

@@ -50,6 +50,7 @@ const LAST: &str = "last";
 /// Returns the empty marker chain for [`Intent::AcceptRouted`](model::Intent). The chain's name records that `subnet`
 /// needs accept rules in other programs' firewalls.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
+    // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
 }
 
@@ -183,6 +184,7 @@ pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
 /// The set lists the endpoints that have their own firewall chains instead of sharing their network's. DEL does the
 /// slow search for such chains only if the endpoint is in the set.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
+    // `marks` encodes the hash as values of the nftables type `mark`, the set's key type.
     let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
     Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
 }

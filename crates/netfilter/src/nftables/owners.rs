@@ -86,6 +86,7 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
+    // A chain for a whole interface implements either `ingressPolicy` or an option of the main plugin (the driver).
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
     let is_driver_option = chain.kind.scope == Scope::Interface && !is_policy;
     let inbound = records::accept_of(chain).map(|accept| accept.inbound);

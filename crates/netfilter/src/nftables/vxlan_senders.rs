@@ -23,7 +23,8 @@ use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 /// The nftables set elements that are needed to accept an overlay's VXLAN packets only from its allowed senders.
 struct RequiredOverlay {
     overlay: Overlay,
-    /// The overlay's element in the set `vxlan_overlays`. Its comment has a hash by which ADD detects changed senders.
+    /// The overlay's element in the set `vxlan_overlays`. The element's comment has a hash of the senders, so that ADD
+    /// can detect a change.
     registration: Element,
     senders: Vec<Element>,
 }
@@ -128,6 +129,7 @@ pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelE
 /// Creates the missing rules for the overlays in `intents`, and deletes the hosts that have left these overlays.
 pub(crate) fn install(nft: &mut Nft, network: &str, intents: &[Intent]) -> Result<(), KernelError> {
     for wanted in RequiredOverlay::of(network, intents) {
+        // A transaction holds at most `MAX_STEPS` changes, so an overlay with many hosts needs several transactions.
         let mut is_complete = false;
         while !is_complete {
             nft.transact(|nft| {
@@ -177,6 +179,7 @@ pub(crate) fn set_hosts(
 ) -> Result<(), KernelError> {
     let overlay = Overlay { port, vni };
     let dynamic = [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|one| dynamic_comment(network, one));
+    // Only the element's key is needed for the look-up, so its comment stays empty.
     let place = overlay.registration(String::new());
     let Senders { hosts4, hosts6, devices, .. } = Senders::of(overlay);
     let senders = overlay.hosts(hosts);
@@ -247,5 +250,6 @@ pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
         steps.extend(registrations.into_iter().map(Step::DeleteElement));
         Ok((Some(generation), steps))
     })?;
+    // Also remove the overlay from the rules that cnm 0.1.0-beta shares among all overlays.
     upgrade::overlays::delete(nft, network)
 }

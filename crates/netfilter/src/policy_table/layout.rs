@@ -72,6 +72,7 @@ pub(super) fn fixed_chains(link_group: u32) -> [Chain; 4] {
     let postrouting = vec![
         established,
         accept(rule().lookup(&[Selector::IIFNAME, Selector::OIFNAME], &SAME_POD), "a pod always reaches itself"),
+        // A packet that the node itself sends has the input interface index 0.
         accept(rule().is(Selector::IIF, [0; 4]).saddr_local(), "a node always reaches its pods"),
         egress,
         rule().lookup(&[Selector::OIFNAME], &INGRESS).comment("the server's policies"),

@@ -191,6 +191,7 @@ pub(super) fn user_data(kind: u8, value: &[u8]) -> Vec<u8> {
 
 /// Returns the comment of a table, rule or element as user data.
 pub(super) fn comment_data(comment: &str) -> Vec<u8> {
+    // For nft(8), the entry of type 0 is the comment, a NUL-terminated string.
     user_data(0, &[comment.as_bytes(), &[0]].concat())
 }
 
