@@ -60,6 +60,7 @@ impl Translator {
 
     fn update_address(&mut self, candidate: &Candidate<'_>, changes: &mut Changes) {
         let all_ports = (candidate.address, 0)..=(candidate.address, u16::MAX);
+        // Both maps are sorted and have the same keys, so `zip` pairs each group with its members.
         for (group, (condition, members)) in self.groups.values().zip(&mut self.ruleset.members) {
             let wanted = candidate.members_in(group);
             let outdated = members.range(all_ports.clone()).filter(|member| !wanted.contains(member));
