@@ -22,6 +22,7 @@ use crate::privileges::require_root;
 /// # Errors
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
+    // `name_option` makes an error name the user's option (`parent`) instead of the plugin's key (`master`).
     let has_status = check_plugins(runtime, network)
         .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
     check_host_addresses(network)?;
@@ -35,6 +36,7 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 /// The error of the first plugin that is not ready.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
+    // Fail if a key that only cnm supports would go to another project's plugin, which would ignore the key.
     runtime.refuse_ignored_keys(network)?;
     unknown_keys::warn(runtime, network);
     if network.known_version()? >= Version::V1_1_0 {

@@ -75,6 +75,7 @@ pub fn connect(
     let mut connector = Connector::lock(runtime, &target.network, LockMode::Shared, &target.sandbox.path)?;
     let network = store::needed_network(runtime, &target.network)?;
     let network = driver_options.apply(runtime, network, options.gw_priority)?;
+    // Fail early if the network has an unknown `cniVersion`.
     network.known_version()?;
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
@@ -100,8 +101,10 @@ pub fn connect(
         check_host_ports(mappings, default_host_ip(&network), &held)?;
     }
 
+    // Call ADD. The last argument is a callback for the result; `Ok` returns the result unchanged.
     let connected = connector.connect(&network, &attachment, Ok);
     attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
+    // The user has named a bare network namespace, so no runtime writes its files for name resolution.
     if target.is_sandbox() {
         name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
     }
@@ -368,6 +371,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     };
 
     let mut network = network_of(runtime, &attachment)?;
+    // Check against the network's current `acceptPublishedPorts`, not the value that was saved at ADD.
     runtime.update_published_ports(&mut network);
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;

@@ -108,6 +108,7 @@ pub(super) fn add_ports(
         ))
         .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
+            // `check_host_ports` only has to find listening processes here: `taken` has the other containers' ports.
             let is_free = |host_port: &u16| {
                 !taken.contains(&u64::from(*host_port))
                     && check_host_ports(&json!([request.mapping(*host_port, port)]), None, &[]).is_ok()

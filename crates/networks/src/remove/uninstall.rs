@@ -68,11 +68,13 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
     let networks = store::networks(runtime)?;
     attachments.retain(|attachment| {
         let endpoint = locator.locate(attachment);
+        // `Foreign`: another project's plugin has connected the container, or its link could not be examined.
         let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
         endpoint.is_in_use && !(is_foreign && is_independent(runtime, &networks, attachment))
     });
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
+    // Also search the kernel's links, for containers of any network (`None`) that have no saved result.
     for endpoint in lifecycle::connected_endpoints(&mut Linux::open(None)?, None)? {
         if attachments.iter().all(|saved| saved.container_id != endpoint.container) {
             connected.push(format!("{} in {}", endpoint.container, endpoint.network));
@@ -194,6 +196,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     }
 
     if has_built_in_bridge {
+        // Delete the built-in network's address reservations from host-local's default directory (`None`).
         host_local::delete_network(None, default_bridge::NAME)?;
     }
     Ok(removed)

@@ -77,6 +77,7 @@ pub(crate) fn repair_attachments(
     host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Vec<Outcome> {
+    // For speed, reuse one process per plugin for all calls.
     let runtime = &runtime.batched();
     // COMPAT(0.1.0-beta): that version's firewall rules have an older layout, which only REPAIR converts. CHECK accepts
     // the old layout, so force a REPAIR for these networks. List them before repairing anything: the first container's
@@ -136,6 +137,8 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
 /// running, or by an earlier version of cnm.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
+    // Keep the networks that cnm, podman or Docker has created, that use `overlay-agent` (only those have a
+    // `definition`), and whose options the agent has not saved.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::definition(network).is_some()
@@ -159,6 +162,7 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     define_missed_overlays(runtime)?;
     loop {
         let overlays = podman_copies::overlays(runtime)?;
+        // Clean up after the overlays that podman has removed.
         for error in follow_podman::follow(runtime)?.removal_errors {
             runtime.warn(error);
         }
@@ -180,6 +184,7 @@ fn repair_attachment(
     host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
+    // Find the container's network namespace and interface in the kernel.
     let endpoint = locator.locate(listed);
     // `cnm repair --watch` (`HostOnly`) only reports a container whose interface is missing, so it needs no lock then.
     // Locking would create a lock file, even on a host whose containers do not use cnm's plugins.
@@ -213,6 +218,8 @@ fn repair_attachment(
         report.differences.insert(0, lease_change);
     }
 
+    // Reorder the default routes only if cnm manages the interface (`Marked`: it has cnm's name or alias). The
+    // namespace must also still be at its saved path, because `GatewayOrder` opens that path.
     let is_at_saved_path = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
     if mode != RepairMode::HostOnly && is_at_saved_path && is_repaired {
@@ -222,8 +229,10 @@ fn repair_attachment(
     Ok(report)
 }
 
-/// Puts a sandbox's default routes back into the order that `--gw-priority` has set. `differences` holds the faults
-/// that the plugins have found. If it is empty, a wrong order is reported there.
+/// Puts a sandbox's default routes back into the order that `--gw-priority` has set.
+///
+/// `differences` holds the faults that the plugins have found. A wrong order is added to that list only if the plugins
+/// have found no fault.
 fn repair_gateway_order(
     runtime: &Runtime,
     attachment: &Attachment,

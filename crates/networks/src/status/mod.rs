@@ -92,6 +92,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let content = store::read_networks(runtime)?;
     let mut networks = content.networks;
     let attachments = runtime.attachments()?;
+    // Add the networks that are known only from their containers' saved CNI results.
     store::results::add_networks(runtime, &mut networks, &attachments);
     networks.retain(|network| !network.is_built_in() || attached_to(&attachments, &network.name).next().is_some());
 
@@ -113,6 +114,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
+    // Report the host ports that two containers publish, in any network (`None`).
     containers::examine_ports(findings, runtime, &attachments, None);
 
     for network in progress::count("network", &networks) {
@@ -142,6 +144,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         network.ready &= !findings.has_problem_in(&network.name);
     }
 
+    // List the containers without a saved CNI result as "not examined".
     containers::note_unsaved(findings, &attachments, None);
     let examined = report.add_host();
     report.findings.note("firewall chains that drop by default", examined);
@@ -245,6 +248,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
+    // Only an overlay that uses `overlay-agent` has a `definition`.
     if definitions::definition(&network).is_some() {
         let status = agent::examine_hosts()?;
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);

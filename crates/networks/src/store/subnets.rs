@@ -77,7 +77,7 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut host = Linux::open(None)?;
     let addresses = host.all_addresses(Netns::Host)?;
     let mut used = Vec::new();
-    // The ports of a bridge have neither addresses nor routes.
+    // List all links (master index 0), but skip the ports of a bridge, which have neither addresses nor routes.
     for link in host.links(Netns::Host, 0)?.into_iter().filter(|link| link.master == 0) {
         for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
             used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });

@@ -67,6 +67,7 @@ impl Containers {
                 internal_network: Some(attachment.network.clone()),
             });
             container.addresses.extend(attachment.ips().filter(|address| !address.is_loopback()));
+            // `internal_network` stays set only if all of the container's networks are internal.
             if !network_of(runtime, attachment).is_ok_and(|network| is_internal(&network)) {
                 container.internal_network = None;
             }
@@ -164,6 +165,7 @@ pub fn processes_named(name: &str) -> Vec<String> {
 fn read_conmon(process: &str) -> Option<EngineContainer> {
     let command_line = fs::read_to_string(format!("{process}/cmdline")).ok()?;
     let value = |option: &str| command_line.split('\0').skip_while(|word| *word != option).nth(1);
+    // `-p` names the container's PID file, `-c` its id, and `-n` its name.
     let pid = fs::read_to_string(value("-p")?).ok()?.trim().parse().ok()?;
     Some(EngineContainer { id: value("-c")?.to_owned(), name: value("-n")?.to_owned(), pid })
 }

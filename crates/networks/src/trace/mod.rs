@@ -130,6 +130,7 @@ impl Ends<'_> {
         // and containers on other hosts.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
         let mut failure = None;
+        // A name with a slash is a path or a pod's `NAMESPACE/NAME`, which DNS cannot resolve.
         if client.is_some() && !name.contains('/') {
             match resolve_name(client, name)? {
                 Server::Unresolved(cause) => failure = Some(cause),
@@ -146,6 +147,7 @@ impl Ends<'_> {
                 Err(Error::new(Code::UnknownContainer, format!("there is no pod {name} on this host"))
                     .with_details("name a pod of another node by its IP address"))
             }
+            // No container has this name, so resolve it on the host.
             (None, None) => resolve_name(None, name),
         }
     }

@@ -144,8 +144,8 @@ impl Suspicion {
         Some(cause)
     }
 
-    /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label by which the watcher recognises
-    /// repetitions of the event.
+    /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label for the event, so that the
+    /// watcher can recognise repetitions.
     fn add_link(&mut self, link: Link) -> String {
         // `kind` labels the event, so that the watcher can back off from harmless events that recur. Label cnm's links
         // by name. Label other links by type, like `veth`, because programs like Docker give each link a new name.

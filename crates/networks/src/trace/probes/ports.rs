@@ -104,12 +104,17 @@ impl Prober<'_> {
         // Accept any container as the receiver. An overlay with `ingress` load-balances a published port, so the test
         // packet may go to a container other than `port.target`, even on another host.
         if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|own| own == address)) {
+            // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }
+        // `ingress_addresses` is the range of virtual addresses that stand for containers on other hosts.
         if address == port.target.0 || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }
-        Some(Cause::new(CauseKind::Firewall, redirection.unwrap_or("no rule redirects it to the container".into())))
+        Some(Cause::new(
+            CauseKind::Firewall,
+            redirection.unwrap_or("no rule redirects the port to the container; run `cnm repair`".into()),
+        ))
     }
 }
 
