@@ -63,6 +63,7 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
 
     let callers = find_callers(hop, rule);
     let option = OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
+    // `explain_refusal` handles a drop by cnm's rules for Kubernetes NetworkPolicies.
     let mut cause = if let Some(cause) = super::policy::explain_refusal(hop)? {
         cause
     } else if let Some((_, option, advice)) = option {
@@ -75,6 +76,7 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         }
         let owner = find_owner(hop, rule);
         let text = format!("{} {}, in {location}", owner.unwrap_or("the firewall"), hop.namespace.place());
+        // For a tunnelled packet, the firewall must allow the outer UDP packet.
         let protocol = if hop.is_tunnelled { Protocol::Udp } else { protocol };
         let advice = match owner {
             Some("ufw") => advise_for_ufw(hop, rule, protocol),
@@ -176,6 +178,7 @@ fn advise_for_firewalld(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> 
             destination.port(),
             hop.namespace.link_name(hop.checkpoint.input)
         )),
+        // A changed destination means DNAT, as for a published port.
         HookPoint::Forward if destination != original => {
             Some("firewalld refuses published ports if /etc/firewalld/firewalld.conf has StrictForwardPorts=yes".into())
         }
