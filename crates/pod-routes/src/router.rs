@@ -221,6 +221,7 @@ impl Router {
         let (Some(local), Some(wiring)) = (self.nodes.get(&self.settings.node), &mut self.wiring) else {
             return Ok(Update::NeedsFullSync);
         };
+        // The `unreachable` routes must be planned again if they miss the node's `podCIDRs`, or cover its addresses.
         if self.nodes.get(name).is_some_and(|node| !pod_subnets::are_valid_for(&self.pod_subnets, local, node)) {
             return Ok(Update::NeedsFullSync);
         }
@@ -459,6 +460,7 @@ fn check_pod_cidrs(
             problems.push(overlap.to_warning());
             continue;
         }
+        // The `podCIDR` is in use if the tunnel device already has the pods' gateway address.
         if !device::has_gateway(kernel, pod_cidr)? {
             return Err(overlap.into());
         }
