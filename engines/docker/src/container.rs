@@ -83,6 +83,7 @@ fn update_attachments(
     timeout: Duration,
 ) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
+    // `is_endpoint` skips the attachments that `cnm connect` has created, which Docker does not know.
     let selected = attached_to(&attachments, &network.name)
         .filter(|attachment| is_selected(attachment) && is_endpoint(network, attachment));
     let selected: Vec<&Attachment> = selected.collect();
