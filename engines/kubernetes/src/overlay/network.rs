@@ -36,6 +36,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
         overlay["mtu"] = mtu.into();
     }
 
+    // Without `disableGC`, CRI-O with Multus would disconnect running pods.
     Ok(json!({
         "cniVersion": "1.0.0",
         "disableGC": true,
