@@ -30,6 +30,7 @@ const OPTION: &str = "cnm.";
 /// # Errors
 /// If the network is not valid, its subnet is used, or a plugin is missing.
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
+    // Refuse the driver `overlay` under rootless podman.
     check_driver(driver)?;
     let mut network: PodmanNetwork = serde_json::from_value(request.clone()).map_err(|error| {
         Error::config(format!("cannot parse podman's description of the network: {error}"))
@@ -118,6 +119,7 @@ fn complete(
     conflist.choose_missing_mtu();
 
     let network = conflist.to_network(&runtime.config_dir)?;
+    // The burst of each bandwidth limit must hold one packet of the network's MTU.
     check_bursts(&network)?;
     let network =
         NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() }, ..network };
@@ -125,6 +127,7 @@ fn complete(
         multi_engine::check_same(&network, existing)?;
         return Ok(document.into_json());
     }
+    // Refuse a bridge that another network uses.
     check_bridge(&network, &networks)?;
     definitions::check_against_cluster(runtime, &network)?;
     check_configuration(runtime, &network)?;
