@@ -77,6 +77,7 @@ impl DaemonClient<'_> {
         if let Some(directory) = self.socket.parent() {
             fs::create_dir_all(directory)?;
         }
+        // Connect again under the lock: a concurrent plugin may have started the daemon meanwhile.
         let _lock = lock(self.socket)?;
         match UnixStream::connect(self.socket) {
             Err(error) if is_absent(&error) => self.start()?,
@@ -136,6 +137,7 @@ fn parse_response(response: &str) -> Result<Json, Error> {
     if node.get("code")?.is_none() {
         return Ok(json);
     }
+    // Parse the error like a plugin's stdout. The daemon's response has no stderr and no exit status.
     Err(Error::from_delegate(response.as_bytes(), b"", String::new()))
 }
 
