@@ -143,6 +143,7 @@ fn refuse_second_address<F: FileSystem>(
     owner: &Owner,
 ) -> Result<(), Error> {
     let owned = store.owned_by(owner)?;
+    // `legacy` has the reservations in the old format, which names only the container and no interface.
     let in_sets = owned.exact.iter().chain(&owned.legacy).filter_map(|&address| {
         let (index, _) = range::find(sets, address)?;
         allocations.contains(&Allocation { index, requested: None }).then_some((index, address))
