@@ -21,7 +21,7 @@ pub(super) struct Merged {
     pub(super) problems: Vec<Problem>,
 }
 
-/// Combines the endpoints of all hosts in a network. `local` is the network's record on `this` host.
+/// Combines all hosts' endpoints in a network. `local` is `this` host's record; a `copy` is one host's settings.
 pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems = Vec::new();
