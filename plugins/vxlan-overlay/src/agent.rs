@@ -148,6 +148,8 @@ impl Check<'_> {
                 return Ok(Some(saved));
             }
         } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
+            // COMPAT(0.1.0-beta): the bridge already uses the ranges that 0.1.0-beta has derived from the tunnel
+            // address. They need no reservation, because the other hosts treat them as taken.
             return Ok(None);
         }
 

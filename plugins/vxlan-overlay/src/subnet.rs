@@ -52,8 +52,11 @@ pub(crate) struct Division<'a> {
     pub(crate) by_default: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
-    /// Whether this is a Kubernetes pod network. There, `rangeStart` and `rangeEnd` may be the first and the last
-    /// usable address of the node's `podCIDR`.
+    /// Whether this is a Kubernetes pod network.
+    ///
+    /// A range from `rangeStart` to `rangeEnd` is normally reported to `overlay-agent` as the CIDR blocks that cover it
+    /// exactly. In a pod network, a range with all usable addresses of a subnet (the node's `podCIDR`) is reported as
+    /// that one subnet.
     pub(crate) pod_network: bool,
     /// The ranges that `overlay-agent` has reserved for this host. With `None`, they are derived from the tunnel
     /// address.
