@@ -279,6 +279,7 @@ impl OpenSandbox {
         handler: Rc<Handler>,
         inherited: &mut InheritedSockets,
     ) -> Result<Self, String> {
+        // `None`: this process has no earlier rules or sockets in the sandbox.
         let installed = redirection.install(path, None, inherited)?;
         let mut open = Self {
             file: file.clone(),

@@ -79,8 +79,8 @@ impl Upstream {
         if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers.clone() }
     }
 
-    /// Whether the resolver itself has sent a received query. This happens if an upstream server is one of the
-    /// resolver's own addresses.
+    /// Detects a forwarding loop: whether `query`, which has arrived from `peer`, is one of the resolver's own
+    /// forwarded queries. This happens if an upstream server is one of the resolver's addresses.
     pub(crate) fn has_sent(&self, query: &Query, peer: SocketAddr) -> bool {
         self.sent.borrow().contains(&(peer.port(), query.id()))
     }
