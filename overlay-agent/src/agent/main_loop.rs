@@ -169,6 +169,10 @@ impl<'a> Agent<'a> {
     /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
+        // Save a new member at once. If a crash lost it, `network rm` on this host would remove its networks, too.
+        if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
+            self.save_state();
+        }
         if self.dataplane.round_trips.update(self.paths.round_trips()) { Work::Everything } else { Work::Nothing }
     }
 

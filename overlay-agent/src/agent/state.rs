@@ -47,7 +47,7 @@ pub(crate) struct StateDirectory {
     path: PathBuf,
     fallback: PathBuf,
     id: HostId,
-    hosts: Vec<KnownHost>,
+    pub(super) hosts: Vec<KnownHost>,
     catalog: Catalog,
     proven_seeds: BTreeSet<SocketAddr>,
     claims: BTreeMap<Vni, SavedClaim>,

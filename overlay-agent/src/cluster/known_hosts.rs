@@ -31,8 +31,8 @@ const ADVERTISED_REMOVALS: usize = 64;
 /// The remembered hosts, by address and id. The address alone is no key: DHCP may give the address of a host that is
 /// down to another host.
 #[derive(Debug, Default)]
-pub(super) struct KnownHosts {
-    pub(super) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
+pub(crate) struct KnownHosts {
+    pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
     /// The saved hosts, if all of them had expired at the agent's start. That means that this host was off for 30 days.
     pub(super) lost: Vec<KnownHost>,
 }

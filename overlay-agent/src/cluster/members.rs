@@ -56,7 +56,7 @@ pub struct Members {
     /// What the other hosts advertise.
     pub(super) replicas: Replicas,
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
-    pub(super) known: KnownHosts,
+    pub(crate) known: KnownHosts,
     pub(super) catalog: Catalog,
     /// The last settings of each network that was removed on this host. They decide whether this host may create the
     /// network again with other settings.
