@@ -36,6 +36,11 @@ pub(super) async fn create(simulation: &Simulation, host: usize, number: u8, por
 
 /// Removes a network. The agent need not run.
 pub(super) async fn remove(simulation: &Simulation, host: usize, number: u8) {
+    // A removal also applies to hosts that the removing host has never heard of, because they count as former members.
+    let saved = fs::read(simulation.state_directory(host).join("hosts.json")).unwrap_or_default();
+    if serde_json::from_slice::<Vec<Value>>(&saved).unwrap_or_default().len() + 1 < simulation.kernels.len() {
+        return;
+    }
     let _ = fs::remove_file(claim_file(simulation, host, number));
     if simulation.is_running(host) {
         simulation.ask(host, Request::Forget { name: name(number) }).await;
