@@ -191,8 +191,8 @@ fn warn_of_hiding_files(layout: &Layout<'_>) {
     if !files.is_empty() {
         let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
         eprintln!(
-            "warning: another installation hides this one, because its files are found first: {}\n  remove it, or \
-             install into its directories",
+            "warning: another installation hides this one, because its files are found first: {}\n  remove the \
+             other installation, or install into its directories",
             files.join(", ")
         );
     }
