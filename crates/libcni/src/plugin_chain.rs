@@ -202,9 +202,9 @@ impl<'a> PluginChain<'a> {
             Ok(result)
         };
         parse().map_err(|error: Error| {
-            error
-                .context(format!("{} (ADD): unusable result", plugin.name))
-                .with_details("the plugin must print only a CNI result on stdout; upgrade it, or report the bug")
+            error.context(format!("{} (ADD): unusable result", plugin.name)).with_details(
+                "the plugin must print only a CNI result on stdout; upgrade the plugin, or report the bug",
+            )
         })
     }
 }
