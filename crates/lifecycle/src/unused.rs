@@ -29,13 +29,16 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
     let group = network_group(network);
     let uses = |link: &Link| link.group == group || is_on_created(link);
-    // A link in another namespace that has the network's link group is usually a container's interface. The kinds below
-    // are exceptions: cnm sets their group only in its own namespace. So they belong to a second cnm that runs in a
-    // container, and do not use this host's network.
+    // cnm labels a network's links with a link group (`ip link show group N`), derived from the network's name. In
+    // another namespace, a link in this group is usually a container's interface, such as a macvlan, so the network is
+    // in use. But cnm labels the kinds below only on the host side. Such a link in another namespace belongs to a
+    // second cnm, which runs in a container and has a network of the same name. Ignore that link.
     let is_of_host = |link: &Link| {
         matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
     };
     let uses_in_sandbox = |link: &Link| (link.group == group && !is_of_host(link)) || is_on_created(link);
+    // On the host, any link outside of `created` uses the network if the link is in the group, is stacked on one of the
+    // network's links, or is a port of the network's bridge.
     let uses_on_host = |link: &Link| !has_index(link.index) && (uses(link) || has_index(link.master));
     let used = !kernel.select_links(&uses_on_host)?.is_empty()
         || kernel.find_in_other_netns(None, &mut |other| uses_in_sandbox(&other.link))? != SearchResult::NotFound;

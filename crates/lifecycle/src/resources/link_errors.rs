@@ -18,7 +18,7 @@ pub(super) fn unusable(link: &Link, spec: &LinkSpec, network: &str, difference: 
     // The link group shows whether cnm has created the link for this network.
     let advice = if link.group == shared_group(network) {
         format!(
-            "to use the new configuration, remove it with: ip link del {}; the next ADD creates it again",
+            "to use the new configuration, remove the link with: ip link del {}; the next ADD creates it again",
             spec.name
         )
     } else if !link.is_a(&spec.kind) {
@@ -50,7 +50,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
         && matches!(session.link(Netns::Host, &peer.name), Ok(Some(_)))
     {
         return Err(Error::config(format!("{:?} already exists but is not an end of a veth pair", peer.name))
-            .with_details("this network needs a device of this name: rename or remove it"));
+            .with_details("this network needs a device of this name: rename or remove the existing interface"));
     }
 
     let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
@@ -200,7 +200,8 @@ fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent
 pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master")).with_details(
-        "it must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); name another one as master, see: ip -d link show",
+        "the master must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); name another one as \
+         master, see: ip -d link show",
     )
 }
 

@@ -156,7 +156,7 @@ fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflic
     };
     if let Some(foreign) = foreign {
         return Err(Error::from(conflict.clone()).with_details(format!(
-            "{port} has {foreign}; see: tc qdisc show dev {port}; stop the program that adds it, or remove \
+            "{port} has {foreign}; see: tc qdisc show dev {port}; stop the program that adds the qdisc, or remove \
              the bandwidth plugin from the network"
         )));
     }

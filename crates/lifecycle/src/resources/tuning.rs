@@ -113,7 +113,9 @@ pub(crate) fn remove_invalid(
 pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Error> {
     let kernel = &mut *session.kernel;
     let differs = |what: String, wanted: &dyn Display, actual: &dyn Display| {
-        Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {actual}")))
+        Err(Error::new(DRIFT, format!("Error: Tuning {what} is {wanted}, current value is {actual}")).with_details(
+            "the value in the container, or the tuning plugin's configuration, was changed after the container's start",
+        ))
     };
     for (key, wanted) in &tuning.variables {
         let actual = kernel.sysctl(Netns::Sandbox, key)?.unwrap_or_else(|| "missing".into());
@@ -124,8 +126,10 @@ pub(super) fn check(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     }
     let owner = &tuning.owner;
     let name = &owner.ifname;
-    let link =
-        find_link(kernel, owner)?.ok_or_else(|| Error::new(DRIFT, format!("Cannot find container link {name}")))?;
+    let link = find_link(kernel, owner)?.ok_or_else(|| {
+        Error::new(DRIFT, format!("Cannot find container link {name}"))
+            .with_details("the container's interface was deleted or renamed; restart the container")
+    })?;
     let Attributes { mac, mtu, promisc, allmulti, txqlen } = tuning.attributes;
     if let Some(mac) = mac.filter(|mac| Some(*mac) != link.mac) {
         let actual = link.mac.map(|mac| mac.to_string()).unwrap_or_default();

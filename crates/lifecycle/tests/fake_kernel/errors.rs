@@ -155,7 +155,7 @@ fn add_explains_a_bridge_without_the_vlan_filtering_that_the_network_needs() {
     assert_says(&error, "this kernel has no VLAN filtering", "CONFIG_BRIDGE_VLAN_FILTERING");
     assert_eq!(error.code, Code::UnsupportedField);
 
-    for (group, advice) in [(shared_group("web"), "remove it with: ip link del cni0"), (0, "")] {
+    for (group, advice) in [(shared_group("web"), "remove the link with: ip link del cni0"), (0, "")] {
         let mut memory = FakeKernel::new().with_vlan_filtering();
         memory.create(&LinkSpec { group, ..bridge("cni0") }).unwrap();
         assert_says(
@@ -224,7 +224,11 @@ fn add_explains_another_link_with_the_name_of_a_vlan_gateway() {
     let mut memory = FakeKernel::new();
     memory.create(&LinkSpec::new("cni0.100", LinkKind::Dummy)).unwrap();
     let error = driver.add(&mut memory).unwrap_err();
-    assert_says(&error, "\"cni0.100\" already exists but is not an end of a veth pair", "rename or remove it");
+    assert_says(
+        &error,
+        "\"cni0.100\" already exists but is not an end of a veth pair",
+        "remove the existing interface",
+    );
     // A link was deleted just after the kernel had said that it exists.
     let error = driver.refused(&FakeKernel::new(), "create veth port", model::errno::EEXIST);
     assert_says(&error, "port was created and deleted meanwhile; try again", "");
@@ -282,7 +286,7 @@ fn add_explains_an_mtu_above_that_of_the_parent() {
     );
     for mtu in [None, Some(1500)] {
         let error = with_mtu(mtu).refused(&host(), "create macvlan", EINVAL);
-        assert_says(&error, "the kernel does not take up0 as master", "it must be an Ethernet interface");
+        assert_says(&error, "the kernel does not take up0 as master", "master must be an Ethernet interface");
     }
 }
 
@@ -345,7 +349,7 @@ fn a_macvlan_without_mode_passthru_is_no_conflict() {
     let other = LinkSpec { parent: parent("up0"), ..LinkSpec::new("other", macvlan(MacvlanMode::Private)) };
     memory.create(&other).unwrap();
     let error = Described::on_parent(macvlan(MacvlanMode::Bridge)).refused(&memory, "create macvlan", EINVAL);
-    assert_says(&error, "the kernel does not take up0 as master", "it must be an Ethernet interface");
+    assert_says(&error, "the kernel does not take up0 as master", "master must be an Ethernet interface");
 }
 
 #[test]
