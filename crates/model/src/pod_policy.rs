@@ -45,8 +45,11 @@ pub enum Condition {
     Peers(String),
     /// The connection has this protocol, and goes to a named container port, such as `http`.
     ///
-    /// The string identifies the pod selector and the port's name. [`Ruleset::members`] lists each pod's address and
-    /// port number.
+    /// The string has the port's name and the selector of the pods that receive the connection: `http of pods […] …`.
+    /// For ingress, these are the pods to which the policy applies; for egress, the rule's destination pods.
+    ///
+    /// The whole `Condition` is a key of [`Ruleset::members`]. The value lists each such pod's address, with the number
+    /// that the pod gives to the port.
     NamedPort(Protocol, String),
     /// The other end of the connection has an address in one of these ranges, each given as (first, last).
     AddressRanges(Vec<(IpAddr, IpAddr)>),

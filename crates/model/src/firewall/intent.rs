@@ -176,8 +176,10 @@ pub enum VxlanSenders {
     },
 }
 
-/// The layout version of cnm's nftables tables. `overlay-agent` reports to the plugin which layout version it uses,
-/// because an old agent may still run after an upgrade.
+/// The layout version of the overlays' nftables sets that `overlay-agent` writes, such as the allowed VXLAN senders.
+///
+/// The agent reports this number to the plugin, because an old agent may still run after an upgrade. cnm's tables as a
+/// whole have a separate layout version, in `nftables/definition.rs` of the crate `netfilter`.
 pub const FIREWALL_LAYOUT: u32 = 2;
 
 /// Path of the Unix socket at which `overlay-agent` accepts requests.
