@@ -45,7 +45,8 @@ pub(crate) fn delete_misdirected(
         if let Some(host) = redirection.host {
             return Ok(host == flow.to);
         }
-        // The port is published at all of the host's addresses. Keep connections to the same port on other machines.
+        // The port is published at all of the host's addresses. Return true (delete) only if the connection goes to one
+        // of these addresses, and not to the same port on another machine.
         own_addresses.contains(flow.to)
     })
 }
@@ -53,8 +54,9 @@ pub(crate) fn delete_misdirected(
 /// Deletes connections that were redirected to ports which are no longer published.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete(deleted, &mut |redirection, flow| {
-        // `reply_source` is the destination after DNAT, and `to` is the address before DNAT. Keep connections that
-        // address the container directly.
+        // `reply_source` is the destination after DNAT, and `to` is the address before DNAT. Return true (delete) if
+        // the connection was redirected to the container. If both addresses are equal, the client has addressed the
+        // container directly, and the connection stays.
         Ok(redirection.target == flow.reply_source && flow.to != flow.reply_source.0)
     })
 }

@@ -196,8 +196,9 @@ impl<'a> Planner<'a> {
         let other_networks = self.other_networks(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
-        // If several containers publish the same port, the first jump in `CNI-HOSTPORT-DNAT` wins. Creating this
-        // container's jumps again could change the winner, so keep them and rewrite only its chain.
+        // `is_taken` means that another container also publishes one of these host ports. The container whose jump is
+        // first in `CNI-HOSTPORT-DNAT` gets the connections. Creating this container's jumps again could change that
+        // order, so keep existing jumps, and rewrite only this container's chain.
         if other_networks.is_taken && tables.missing(self.jumps())?.is_empty() {
             let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
             changes.push(Change::Flush(NAT, self.chain.clone()));
@@ -215,7 +216,8 @@ impl<'a> Planner<'a> {
         rules.extend(self.container_rules());
         // If a container publishes a port on several networks, outside clients arrive through the network whose rule is
         // first in `CNI-HOSTPORT-DNAT`. Responses leave by the container's default route. So put this network's rule
-        // first if no other network provides a default route, but this one does.
+        // first if no other network provides a default route, but this one does. Never do so if another container has
+        // the port (`is_taken`): that container would lose its clients.
         let first = has_default_route
             && !other_networks.is_taken
             && !other_networks.redirections.is_empty()
@@ -235,6 +237,7 @@ impl<'a> Planner<'a> {
         // If the container publishes the port on several networks, each client must reach the container's address in
         // the client's own network. So add rules with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT`. A network
         // without a default route gets them in advance, because a network that is connected later may take precedence.
+        // Omit these rules if another container has the port (`is_taken`): they would precede that container's rule.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
@@ -453,7 +456,8 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &chain_of(&owner), &|_| true)?;
         // Only cnm creates the RETURN rule for loopback addresses, so this rule distinguishes cnm's chains from the
-        // reference plugin's chains.
+        // reference plugin's chains. Only cnm's chains are `is_traceable`: cnm may delete such a chain as stale as soon
+        // as the container has no link on the host.
         let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {

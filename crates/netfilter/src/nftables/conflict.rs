@@ -51,8 +51,8 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "it belongs to {holder}; requested by {}; disconnect the other container first (DEL or GC); if it no \
-         longer exists, run `cnm prune NETWORK`",
+        "it belongs to {holder}; requested by {}; disconnect the other container first (stop that container, or \
+         run `cnm disconnect NETWORK SANDBOX`); if that container no longer exists, run `cnm prune NETWORK`",
         wanted.comment
     );
     KernelError::new(format!("add element {wanted} to {}", wanted.set), EEXIST, message)

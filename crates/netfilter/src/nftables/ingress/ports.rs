@@ -2,8 +2,11 @@
 //!
 //! The map `ingress_ports` sends each port's connections to a chain that load-balances between its containers.
 //!
-//! `overlay-agent` derives these rules from the cluster's state, so an upgrade of cnm's tables need not convert them.
-//! Thousands of ports need many transactions. The rules work after each transaction, even if the agent is then killed.
+//! `overlay-agent` knows all ingress ports from the cluster's state, and writes missing rules again. So the code that
+//! upgrades cnm's tables to a new layout need not carry these rules over.
+//!
+//! The changes for thousands of ports do not fit into one nftables transaction, and the agent may be killed between two
+//! transactions. So the changes are ordered such that each transaction leaves working rules.
 //!
 //! A container on another host appears here with its ingress address: an alias that this host uses to reach it.
 
@@ -68,6 +71,9 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
 }
 
 /// Creates the missing sets, and the missing rules that all ingress ports share.
+///
+/// A `Base` is the part of a firewall feature that exists once per host: sets, and the chains that look packets up in
+/// these sets.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
     let required = Required::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
