@@ -203,7 +203,7 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
     Err(Error::new(Code::TryAgain, format!("no response from {}{}", seeds.join(", "), problems.collect::<String>()))
         .with_details(format!(
             "check that overlay-agent runs there, that the token is current, and that UDP port {} is open in both \
-             directions. The agent keeps trying; `cnm cluster leave` stops it",
+             directions. The agent keeps trying; `cnm cluster leave` stops this host's agent",
             token.port
         )))
 }
@@ -248,8 +248,9 @@ pub fn leave(runtime: &Runtime) -> Result<Option<Removed>, Error> {
     }
     if let Listener::Running(Some(process)) = listener {
         process.end(Signal::SIGTERM).map_err(|error| {
-            Error::new(Code::Io, format!("cannot stop overlay-agent: {error}"))
-                .with_details("stop the process yourself, and run `cnm cluster leave` again to delete its files")
+            Error::new(Code::Io, format!("cannot stop overlay-agent: {error}")).with_details(
+                "stop the process yourself, and run `cnm cluster leave` again to delete the agent's files",
+            )
         })?;
     }
 

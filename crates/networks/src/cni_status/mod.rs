@@ -123,5 +123,5 @@ fn supported_versions(
     let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.name);
     let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
     Err(Error::new(Code::IncompatibleVersion, msg)
-        .with_details(format!("change it to one of these: {}", names.join(", "))))
+        .with_details(format!("change cniVersion to one of these: {}", names.join(", "))))
 }

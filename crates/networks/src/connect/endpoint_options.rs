@@ -95,7 +95,7 @@ impl DriverOptions {
                 "--driver-opt: the sysctl {name} would delete the container's IPv6 address of network {}",
                 network.name
             ))
-            .with_details("leave it out, or use a network without IPv6")),
+            .with_details("leave out the sysctl, or use a network without IPv6")),
         }
     }
 

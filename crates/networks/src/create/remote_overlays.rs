@@ -47,7 +47,9 @@ pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkCo
 pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
     Error::config("other hosts have an overlay of this name, and containers of this host are not connected to it")
-        .with_details(format!("to use the overlay, remove the network {name} here; otherwise give it another name"))
+        .with_details(format!(
+            "to use the overlay, remove the network {name} here; otherwise give the local network another name"
+        ))
 }
 
 /// Whether a network is an overlay that exists only on other hosts, and so has no configuration file here.

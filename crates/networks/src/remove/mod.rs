@@ -164,8 +164,10 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     }
     if let Some(attachment) = report.kept.first() {
         let container = container::describe(attachment);
-        return Err(Error::config(format!("{container} was connected to network {name} while it was removed"))
-            .with_details(format!("disconnect it with `cnm disconnect {name} SANDBOX`, then run `cnm prune`")));
+        return Err(Error::config(format!(
+            "{container} was connected to network {name} while the network was being removed"
+        ))
+        .with_details(format!("disconnect the container with `cnm disconnect {name} SANDBOX`, then run `cnm prune`")));
     }
     Ok(pruned)
 }
@@ -206,9 +208,8 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     };
     if let Some(description) = description {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
-        return Err(
-            Error::config(msg).with_details(format!("{description}; stop it, or use `cnm network rm --force {name}`"))
-        );
+        return Err(Error::config(msg)
+            .with_details(format!("{description}; stop the container, or use `cnm network rm --force {name}`")));
     }
     Ok(())
 }

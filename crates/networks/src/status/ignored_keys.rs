@@ -30,8 +30,9 @@ pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, networ
     }
 
     for ignored in runtime.find_ignored_keys(network) {
-        let msg = format!("{ignored} when a container runtime executes it for {}", network.file.display());
-        let advice = "replace it with cnm's plugin, or delete it and point the runtime to cnm's plugins";
+        let msg = format!("{ignored} when a container runtime executes that binary for {}", network.file.display());
+        let advice =
+            "replace the plugin binary with cnm's, or delete the binary and point the runtime to cnm's plugins";
         let problem = network_problem(&network.name, Error::config(msg).with_details(advice));
         let is_unsafe = ignored.keys.iter().any(|key| key.purpose == Purpose::Safety);
         let severity = if is_unsafe { Severity::Error } else { Severity::Warning };

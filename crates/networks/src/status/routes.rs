@@ -95,8 +95,8 @@ impl HostRouting<'_> {
         }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(
-            "change that route or rule, or exempt the network in the program that has set it; to override a rule \
-             until the next boot, run: {ip} rule add to {subnet} lookup main priority 1"
+            "change that route or rule, or exempt the network in the program that has set the route or rule; to \
+             override a rule until the next boot, run: {ip} rule add to {subnet} lookup main priority 1"
         ))))
     }
 
@@ -119,7 +119,8 @@ impl HostRouting<'_> {
             }
             let msg = format!("{} drops the container's outgoing packets", self.table.describe_refusal(packet)?);
             return Ok(Some(Error::config(msg).with_details(
-                "the host's own packets are not affected; change that route or rule, or exempt the network from it",
+                "the host's own packets are not affected; change that route or rule, or add an exception for \
+                 the network",
             )));
         };
 

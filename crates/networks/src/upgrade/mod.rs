@@ -106,8 +106,9 @@ impl FirewallUpgrade {
                 text += "once ufw is enabled and denies routed packets, each published port needs `ufw route allow`\n";
             }
             Decision::Contradiction => {
-                text +=
-                    &format!("\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} overrides ufw's allow-list; remove it\n");
+                text += &format!(
+                    "\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} overrides ufw's allow-list; remove that key\n"
+                );
             }
             Decision::KeepOpen => {
                 text += &format!(

@@ -43,7 +43,7 @@ const LONGEST_ADD: Duration = Duration::from_secs(300);
 pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Error> {
     let mut monitors = Monitors::open().map_err(|error| {
         Error::internal(format!("cannot subscribe to netlink notifications of the host's links and routes: {error}"))
-            .with_details("run `cnm repair --watch` as root on the host, and allow it to open netlink sockets")
+            .with_details("run `cnm repair --watch` as root on the host, and allow cnm to open netlink sockets")
     })?;
     let polled_events = polled::start(runtime.clone()).map_err(|error| {
         Error::internal(format!("cannot start the thread that watches cnm's files and daemons: {error}"))
@@ -60,7 +60,7 @@ pub fn watch(runtime: &Runtime, network: Option<&str>) -> Result<Infallible, Err
         // notices changed files, killed daemons and an upgraded `cnm` binary.
         let kernel_events = monitors.wait(timeout.min(UPGRADE_INTERVAL)).map_err(|error| {
             Error::internal(format!("cannot read netlink notifications of link and firewall changes: {error}"))
-                .with_details("systemd restarts cnm-repair.service; without it, start `cnm repair --watch` again")
+                .with_details("start `cnm repair --watch` again, unless systemd does so (cnm-repair.service)")
         })?;
         watcher.record_events(kernel_events.into_iter().chain(polled_events.try_iter()));
 

@@ -75,7 +75,8 @@ pub(super) fn explain(
             advice = bypass_advice(network, rule, subnet);
             if !is_forbidden && has_accept_rules(network, family) {
                 advice = format!(
-                    "unless it is a VPN kill switch, put {{\"allowedTables\": [\"{table}\"]}} into {FILE}; or {advice}"
+                    "unless the table is a VPN kill switch, put {{\"allowedTables\": [\"{table}\"]}} into \
+                     {FILE}; or {advice}"
                 );
             }
         }
