@@ -155,8 +155,10 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
     };
     let by_route = host.route_to(source)?.and_then(|route| host.links.get(&route.links[0]));
     host.link_to_neighbour(source).or(host.link_with(destination).filter(is_uplink)).or(by_route).ok_or_else(|| {
-        Error::config(format!("the host has no route to {source}, so it is unknown where its packets arrive"))
-            .with_details("name the interface with --interface")
+        Error::config(format!(
+            "the host has no route to {source}, so it is unknown where packets from that address arrive"
+        ))
+        .with_details("name the interface with --interface")
     })
 }
 

@@ -90,7 +90,7 @@ impl<'a> Diagnosis<'a> {
                 endpoint(self.probe.source)
             );
             let advice = "route the reply through the host that has translated the request (NAT), and do not \
-                          exempt it from connection tracking";
+                exempt the reply from connection tracking";
             return Ok(Some(Cause::new(CauseKind::Routing, text).with_advice(advice)));
         }
 

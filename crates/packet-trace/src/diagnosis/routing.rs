@@ -85,8 +85,8 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     let output = namespace.links.get(&route.links[0]);
     let fault = output.and_then(|output| find_link_fault(namespace, output, hop.checkpoint.headers.length));
     let text = format!(
-        "{} has a route to {}, but does not route the packet; its TTL, IPsec policies and `ip rule` for ports are not \
-         examined",
+        "{} has a route to {}, but does not route the packet; the packet's TTL, IPsec policies and `ip rule` \
+         for ports are not examined",
         namespace.name, packet.to
     );
     Ok(fault

@@ -47,10 +47,11 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
     }
     if protocol != Protocol::Icmp {
         let text = format!(
-            "a server listens on {port} {place}, but does not take the packet; its backlog and socket options such as \
-             IPV6_V6ONLY are not examined"
+            "a server listens on {port} {place}, but does not take the packet; the server's queue may be full, \
+             or an IPv6-only socket may ignore IPv4 (cnm checks neither)"
         );
-        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("run {place}: ss -lne --{protocol}")));
+        return Ok(Cause::new(CauseKind::Server, text)
+            .with_advice(format!("look for a large Recv-Q or v6only:1; run {place}: ss -lne --{protocol}")));
     }
 
     let key = if destination.is_ipv6() { "net/ipv6/icmp/echo_ignore_all" } else { "net/ipv4/icmp_echo_ignore_all" };
