@@ -83,7 +83,7 @@ pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) 
             Code::InvalidNetns,
             format!("networks of type {kind} use the host's network namespace, and {path} is another one"),
         )
-        .with_details("start the container in the host's network namespace, or give it a bridge network")),
+        .with_details("start the container in the host's network namespace, or give the container a bridge network")),
         (_, Err(error)) => Err(Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}"))
             .with_details("CNI_NETNS must name a network namespace: /run/netns/… or /proc/<pid>/ns/net")),
     }

@@ -113,7 +113,7 @@ fn print(reply: &Reply) -> ExitCode {
 fn report_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let error = Error::new(Code::Internal, format!("bug in the plugin: {panic}"))
-            .with_details("please report it; removing the container (CNI DEL or GC) cleans up its stale state");
+            .with_details("please report it; remove the container to clean up what this call has left");
         print(&Reply { stdout: error.print(None), stderr: format!("{panic}\n"), exit: 1 });
         std::process::exit(1);
     }));
