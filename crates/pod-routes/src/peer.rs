@@ -178,7 +178,7 @@ fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> O
     // critical problem would make cnm's pod unready, and Kubernetes would then halt that update.
     Some(Problem::error(
         format!("node {name} has the mode {}, and this node {local_mode}", remote.mode),
-        "its pods are unreachable until cnm's pods on both nodes have the same MODE",
+        "that node's pods are unreachable until cnm's pods on both nodes have the same MODE",
     ))
 }
 
@@ -191,7 +191,7 @@ fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement)
     // cnm's pod unready, and so halt that update.
     Some(Problem::error(
         format!("node {name} has the VXLAN port {}, and this node {}", remote.tunnel_port(), local.tunnel_port()),
-        "its pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",
+        "that node's pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",
     ))
 }
 
