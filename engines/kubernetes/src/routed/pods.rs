@@ -85,7 +85,7 @@ impl Pods {
             let msg = format!("these pods have addresses of a podCIDR that this node has lost: {pods}");
             problems.push(Problem::error(
                 msg,
-                "delete them, so that their replacements get addresses of the current podCIDR",
+                "delete these pods, so that their replacements get addresses of the current podCIDR",
             ));
         }
         if !hidden.is_empty() {
