@@ -84,8 +84,9 @@ fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
         // The advice starts with `podman network disconnect`, because podman lists the container as connected even
         // after a failed `podman network connect`.
         Some(Attachment { network, .. }) => format!(
-            "`cnm connect` has created it, so podman does not know that the name is taken; free the name with these \
-             commands, then try again: podman network disconnect {} {container} && \
+            "`cnm connect` has created the interface, so podman does not know that the name is taken; free the \
+             name with these commands, then try again: \
+             podman network disconnect {} {container} && \
              cnm disconnect {network} {container} && cnm connect {network} {container} --ifname net1",
             request.network.name
         ),
