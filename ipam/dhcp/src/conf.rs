@@ -47,7 +47,10 @@ pub(crate) fn socket(request: &Request) -> Result<PathBuf, Error> {
 
 impl DhcpConf {
     pub(crate) fn parse(request: &Request) -> Result<Self, Error> {
-        let ipam = request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))?;
+        let ipam = request.ipam()?.ok_or_else(|| {
+            Error::config("IPAM config missing 'ipam' key")
+                .with_details("dhcp reads its settings from the object \"ipam\"; add that object to the network")
+        })?;
         // Unlike other plugins, accept unknown keys in CNI_ARGS: an entry of `ipam.provide` can take its value from any
         // key, by naming the key in `fromArg`.
         let argument =

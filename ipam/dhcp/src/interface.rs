@@ -39,8 +39,8 @@ impl Interface {
         let link = linux.link(Netns::Sandbox, &name)?;
         let link = link.ok_or_else(|| {
             Error::internal(format!("there is no interface {ifname} in the sandbox")).with_details(
-                "dhcp needs the interface that a plugin such as macvlan creates; if it was deleted, restart the \
-                 container",
+                "dhcp needs the interface that a plugin such as macvlan creates; if the interface was deleted, \
+                 restart the container",
             )
         })?;
         // Keep the saved MAC address for a renamed interface: KubeVirt renames it, and moves its MAC address to the
