@@ -123,7 +123,10 @@ pub(crate) fn has_stable_addresses(request: &Request) -> bool {
 }
 
 fn ipam_of(request: &Request) -> Result<Node<'_>, Error> {
-    request.ipam()?.ok_or_else(|| Error::config("IPAM config missing 'ipam' key"))
+    request.ipam()?.ok_or_else(|| {
+        Error::config("IPAM config missing 'ipam' key")
+            .with_details("host-local reads its settings from the object \"ipam\"; add that object to the network")
+    })
 }
 
 /// Parses a list of range sets, and appends each to `sets` with its JSON path for error messages.
@@ -151,7 +154,8 @@ fn check_sets(confs: &[(String, Vec<RangeConf>)], version: Version) -> Result<Ve
     }
     let v4 = sets.iter().filter(|set| set.is_v4()).count();
     if version < Version::V0_3_0 && (v4 > 1 || sets.len() - v4 > 1) {
-        return Err(Error::config(format!("CNI version {version} does not support more than 1 address per family")));
+        return Err(Error::config(format!("CNI version {version} does not support more than 1 address per family"))
+            .with_details("set cniVersion to 0.3.0 or newer"));
     }
     if let Some((one, other)) = overlapping(&sets) {
         let path = &confs[other].0;

@@ -216,6 +216,7 @@ impl Plugin for HostLocal {
         let missing = || {
             let id = &request.container_id;
             Error::new(DRIFT, format!("host-local: Failed to find address added by container {id}"))
+                .with_details("the address's reservation file is missing, so another container could get the address")
         };
         let store = open(request)?;
         let mut store = store.lock_existing()?.ok_or_else(missing)?;
