@@ -106,8 +106,8 @@ impl Decision<'_> {
     fn removal_problem(&self) -> Option<Problem> {
         let HostCopy { network, host, .. } =
             self.own.as_ref().filter(|own| self.entry.removes(&own.network, own.id))?;
-        let what = "the cluster has removed it while this host was no member";
-        let advice = "stop its containers and remove it on this host, too; if you still need it, create it again";
+        let what = "the cluster has removed the network while this host was no member";
+        let advice = "stop the network's containers and remove the network on this host; recreate it if needed";
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }
 

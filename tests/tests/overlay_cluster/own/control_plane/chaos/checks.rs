@@ -43,7 +43,7 @@ pub(super) fn definitions(world: &World) -> Vec<String> {
 
     for network in &NETWORKS {
         let name = network.name;
-        let is_removal = |text: &String| text.contains(name) && text.contains("the cluster has removed it");
+        let is_removal = |text: &String| text.contains(name) && text.contains("has removed the network");
         let holders = world.systems().filter(|(_, system)| system.way_of(network).is_some());
         let (stale, holders): (Vec<_>, Vec<_>) =
             holders.partition(|(_, system)| problems(system).iter().any(is_removal));

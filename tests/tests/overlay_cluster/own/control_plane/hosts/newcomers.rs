@@ -128,10 +128,10 @@ fn assert_removal_wins(first: &Member, second: &mut Member) {
     wait_until_gone(first, "shop");
     second.start_agent();
     second.cnm("repair --ingress");
-    second.wait_for_problem("status", &["the cluster has removed it"]);
+    second.wait_for_problem("status", &["has removed the network"]);
     first.wait_for("h2", "alive", true);
     let _web = second.sandbox("web");
-    assert!(second.cnm_fails("connect shop web").contains("the cluster has removed it"));
+    assert!(second.cnm_fails("connect shop web").contains("has removed the network"));
     first.cnm_fails("network exists shop");
 
     first.cnm(&format!("{CREATE} --subnet 10.95.0.0/16 shop"));
