@@ -45,7 +45,7 @@ pub(crate) fn check<'a>(list: &str, keys: impl Iterator<Item = &'a str>) -> Resu
                 lines.join(" ")
             ))
             .with_details(format!(
-                "{FILE} lists the allowed sysctls; add a line for this one, or remove it from the network"
+                "{FILE} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from the network"
             )));
         }
     }
