@@ -2,13 +2,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Instant;
 
 use nix::errno::Errno;
 use nix::sys::socket::sockopt::{RcvBufForce, ReceiveTimeout};
 use nix::sys::socket::{AddressFamily, LinkAddr, SockFlag, SockProtocol, SockType, recvfrom, setsockopt, socket};
 use nix::sys::time::{TimeVal, TimeValLike};
 
-use crate::{Namespace, eventually};
+use crate::Namespace;
+use crate::process::CONDITION_TIMEOUT;
 
 /// A captured frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,10 +84,16 @@ impl Capture {
     /// If no such frame arrives within 30 seconds.
     #[track_caller]
     pub fn wait_for(&mut self, what: &str, wanted: impl Fn(&Frame) -> bool) -> Frame {
-        eventually(&format!("capture {what}"), || {
+        let start = Instant::now();
+        let mut checked = 0;
+        loop {
+            if let Some(frame) = self.seen.iter().skip(checked).find(|frame| wanted(frame)) {
+                return frame.clone();
+            }
+            assert!(start.elapsed() < CONDITION_TIMEOUT, "capture {what}: {}", self.summary());
+            checked = self.seen.len();
             self.receive();
-            self.seen.iter().find(|frame| wanted(frame)).cloned().ok_or_else(|| self.summary())
-        })
+        }
     }
 
     /// Returns all frames captured so far.
