@@ -55,6 +55,8 @@ impl Lan {
         self.cables.set(number);
         self.switch.run(&format!("ip link add port{number} type veth peer name eth0 netns {}", place.net_path()));
         self.switch.run(&format!("ip link set port{number} master sw up"));
+        // While its link-local address is tentative, a machine cannot find neighbours for the packets that it forwards.
+        place.set_sysctl("net/ipv6/conf/eth0/accept_dad", "0");
         place.run("ip link set eth0 up");
         self.switch.wait_until_up(&format!("port{number}"));
         for address in addresses(last) {

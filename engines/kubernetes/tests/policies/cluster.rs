@@ -77,8 +77,6 @@ impl Cluster {
         }));
         let mut nodes = [0, 1].map(|node| {
             let host = Host::new();
-            // A node cannot forward IPv6 to the LAN while its link-local address is tentative.
-            host.set_sysctl("net/ipv6/conf/default/accept_dad", "0");
             // Otherwise the kernel would drop forged packets even without cnm's rule.
             host.set_sysctl("net/ipv4/conf/all/rp_filter", "0");
             host.set_sysctl("net/ipv4/conf/default/rp_filter", "0");
