@@ -56,7 +56,7 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             directory: directory.clone(),
         };
         // An `unreachable` route does not disappear with the interface. So DEL must delete the route, and finds it by
-        // its metric: a hash of the network name, container id and interface name.
+        // its metric: a hash of the container id and the interface name.
         let routes = unreachable
             .iter()
             .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });
