@@ -16,6 +16,9 @@ use crate::host::HostId;
 
 /// The maximum number of removed networks that the catalog remembers. These entries do not expire with time.
 const MAX_REMOVALS: usize = 500;
+/// How many seconds a host needs to notice that another host is cut off. A removal spares the copies of a network that
+/// were created in this time before it, because the removing host may not have heard of them.
+const DETECTION_TIME: u64 = 2;
 
 /// The latest definition or removal of each network, by the network's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,8 +68,10 @@ impl Entry {
         // A host in `exempt` normally has 30 days to undo the removal.
         // COMPAT(0.3.0): that version cannot undo a removal, so it gets no deadline. Its networks lack `created`.
         let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
-        let is_exempt = is_in_time && host.is_some_and(|id| removal.exempt.contains(&id));
-        network.is_from_command() && network.created.unwrap_or_default() < *removed && !is_exempt
+        let created = network.created.unwrap_or_default();
+        let is_concurrent = removed.saturating_sub(created) <= DETECTION_TIME;
+        let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
+        network.is_from_command() && created < *removed && !is_exempt
     }
 
     pub(super) fn apply(&mut self, edit: Edit) {
