@@ -99,8 +99,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     // If the command concerns rootless podman's networks, this re-executes `cnm` in podman's namespaces.
     rootless::enter_namespaces(runtime, &command)?;
     if let NetworkCommand::Repair(arguments @ RepairArguments { watch: true, .. }) = &command {
-        // Do not block signals for `cnm repair --watch`, which runs until a signal stops it. If the signal interrupts a
-        // repair, the next start completes that repair.
+        // Return before `prepare_change` blocks signals: `cnm repair --watch` runs until a signal stops it. If the
+        // signal interrupts a repair, the next start completes that repair.
         return require_root().and_then(|()| repair::watch(runtime, arguments));
     }
     if command.is_change() {

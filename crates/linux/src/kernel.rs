@@ -213,7 +213,8 @@ impl Kernel for Linux {
             )
         };
         let server = self.dns_server.as_deref_mut().ok_or_else(missing)?;
-        // Pass the unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if this call has a sandbox.
+        // The DNS server recognises a sandbox by the unique id of its network namespace (`SO_NETNS_COOKIE`). Pass that
+        // id if this call has a sandbox.
         let socket = self.sockets.socket(Netns::Sandbox).ok();
         server.set_netns_cookie(socket.and_then(|socket| crate::netns_cookie(socket.socket().as_fd())));
         Ok(server)

@@ -9,8 +9,8 @@ use system::programs::is_own_binary;
 use system::running::{RunningProcess, Signal};
 use system::socket::{self, Framing, peer};
 
-/// How long to wait for a daemon's response to a ping. The resolver serves its clients one at a time, so another client
-/// that stalls can delay the response by five seconds.
+/// How long to wait for a daemon's response to a ping. The resolver (cnm's DNS server) serves its clients one at a
+/// time, so another client that stalls can delay the response by five seconds.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The state of a daemon, as found by connecting to its socket.

@@ -121,13 +121,15 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Returns where `cnm trace` drops the packets that match `signature`.
+    /// Returns where `cnm trace` drops the packets that match `signature`, the byte pattern of the test packet, its
+    /// reply or an ICMP error.
     ///
     /// The test packet has another machine's source address, but that machine has not sent it. So replies and ICMP
     /// errors are dropped before they leave.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_answer = matches!(signature.role, Role::Reply | Role::Error);
-        // With a tunnel, drop the reply only once it is wrapped in VXLAN.
+        // A signature matches either the plain packet or the packet wrapped in VXLAN (`is_tunnelled`). If the test
+        // packet came through a tunnel, drop only the wrapped answer.
         if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }
@@ -143,7 +145,7 @@ fn is_bridged_to(host: &Namespace, veth: &Link, gateway: Option<IpAddr>) -> bool
 /// exists:
 ///
 /// 1. the link in the sender's subnet;
-/// 2. the uplink that has the destination address;
+/// 2. the link that has the destination address, if it is an *uplink*: not `lo`, a dummy or one of cnm's own links;
 /// 3. the link of the route back to the sender.
 pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr) -> Result<&Link, Error> {
     let is_uplink = |link: &&Link| {

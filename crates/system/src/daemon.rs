@@ -108,7 +108,7 @@ impl Daemon<'_> {
     fn spawn(&self, command: &[OsString]) -> io::Result<Child> {
         let log = File::options().append(true).create(true).open(self.log)?;
         log.set_len(0)?;
-        #[expect(clippy::disallowed_methods, reason = "its output is not mixed with the result")]
+        #[expect(clippy::disallowed_methods, reason = "the daemon writes to its log, not to the plugin's stdout")]
         let mut daemon = Command::new(&command[0]);
         daemon.args(&command[1..]).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         daemon.env_clear().env(DAEMON_NAME, self.name);
@@ -173,7 +173,7 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
         // once.
         let mut refused = None;
         loop {
-            #[expect(clippy::disallowed_methods, reason = "a user has only few inotify instances")]
+            #[expect(clippy::disallowed_methods, reason = "polls, because Linux limits each user's inotify instances")]
             thread::sleep(UPGRADE_INTERVAL);
             let Ok(file) = fs::metadata(&path) else { continue };
             let state = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));

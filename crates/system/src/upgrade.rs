@@ -38,7 +38,7 @@ impl Relaunch {
     /// # Errors
     /// If the process has ended, or this process is not root.
     pub fn of(process: &RunningProcess, program: &Path) -> io::Result<Self> {
-        #[expect(clippy::disallowed_methods, reason = "it has the output of the process that it replaces")]
+        #[expect(clippy::disallowed_methods, reason = "the new daemon writes to the old daemon's stdout and stderr")]
         let mut command = Command::new(program);
         command.args(process.arguments()).env_clear();
         for variable in fs::read(process.path("environ"))?.split(|byte| *byte == 0) {
@@ -102,7 +102,7 @@ impl ProcessContext {
         }
 
         for namespace in &self.namespaces {
-            #[expect(clippy::disallowed_methods, reason = "the child stays there")]
+            #[expect(clippy::disallowed_methods, reason = "the new daemon must stay in these namespaces")]
             nix::sched::setns(namespace, CloneFlags::empty())?;
         }
         Ok(nix::unistd::fchdir(&self.directory)?)

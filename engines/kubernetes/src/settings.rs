@@ -121,6 +121,7 @@ impl Settings {
     /// if its annotation has that mode. A node without an annotation selects `wireguard` if any other node has it.
     #[must_use]
     pub fn mode_among(&self, nodes: &Nodes) -> Mode {
+        // `advertisement` is the parsed annotation `cnm.dev/pod-network`, in which a node publishes its settings.
         let mode_of = |name| Some(nodes.get(name)?.advertisement.as_ref()?.mode);
         let is_encrypted = match mode_of(&self.node) {
             Some(own) => own == Mode::Wireguard,

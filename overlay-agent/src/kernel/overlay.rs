@@ -114,7 +114,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// Returns the tunnel addresses to which this host floods broadcasts.
+    /// Returns the addresses (VTEPs) of the hosts to which this host floods broadcasts.
     pub(super) fn broadcast_hosts(&self) -> Vec<IpAddr> {
         let hosts = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Tunnel { mac: BROADCAST, vtep } => Some(vtep),
@@ -133,8 +133,8 @@ impl Overlay<'_> {
         })
     }
 
-    /// Returns the containers and the gateway of this host. A neighbour entry is ignored unless its MAC address belongs
-    /// to a local container.
+    /// Returns the containers and the gateway of this host. A container's IP addresses come from the static neighbour
+    /// entries with its MAC address, except for entries that a control plane has written (`is_external`).
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()

@@ -79,11 +79,11 @@ impl Planner {
         let mut plan = Plan::default();
         let mut required: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
         // The allowed IPs of each peer. The address of a host that needs a relay is listed under the relay's peer.
-        let mut relayed: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
+        let mut allowed_ips: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // Both sides must select the same preshared key, so the key order of the host with the lower id decides.
+            // Two hosts may share several keys. Both pick the first shared key in the list of the lower-id host.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.
@@ -93,7 +93,7 @@ impl Planner {
             let endpoint = self.choose_endpoint(this, host, hosts, peer, now);
             let relay = self.find_relay(this, host, hosts, peer);
             plan.relay = plan.relay.or(relay);
-            relayed.entry(relay.unwrap_or(host.id)).or_default().insert(tunnel_address(host.id));
+            allowed_ips.entry(relay.unwrap_or(host.id)).or_default().insert(tunnel_address(host.id));
             let change =
                 PeerChange { preshared_key: Some(key), endpoint, keepalive: Some(keepalive), ..PeerChange::default() };
             required.insert(host.tunnel.public_key, change);
@@ -101,7 +101,7 @@ impl Planner {
 
         for host in hosts {
             if let Some(change) = required.get_mut(&host.tunnel.public_key) {
-                let addresses = relayed.remove(&host.id).unwrap_or_default().into_iter();
+                let addresses = allowed_ips.remove(&host.id).unwrap_or_default().into_iter();
                 change.addresses = Some(addresses.map(|address| IpNet::V6(address.into())).collect());
             }
         }
@@ -192,8 +192,8 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// Returns the endpoints to try for a host, in this order: its public address in `seeds`, the endpoints that seeds
-/// observe if it is behind NAT, and its own address, which works within its LAN.
+/// Returns the endpoints to try for a host, in this order: its public address in the setting `seeds`, the endpoints
+/// that seeds observe if the host is behind NAT, and its own address, which works within its LAN.
 fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);

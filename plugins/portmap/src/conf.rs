@@ -12,8 +12,8 @@ use crate::mappings::{self, Mapping, Unusable, is_nerdctl};
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
 const MARK_BIT: u8 = 13;
 
-/// The maximum number of ports that a container can publish in the routing mesh (`ingress`). There is a limit because
-/// every port adds nftables set elements on every host of the overlay.
+/// The maximum number of ports that a container can publish on all hosts of an overlay (`ingress`). There is a limit
+/// because every port adds nftables set elements on every host.
 const MAX_INGRESS_PORTS: usize = 20_000;
 
 /// The range from which nerdctl picks host ports automatically. Before 2.1.6, nerdctl detects used ports only in
@@ -160,7 +160,7 @@ fn default_backend(context: &Context<'_>) -> Result<Backend, Error> {
     Ok(if by_iptables { Backend::Iptables } else { (context.preferred_backend)() })
 }
 
-/// Checks that a container has at most [`MAX_INGRESS_PORTS`] ingress ports.
+/// Checks that a container has at most [`MAX_INGRESS_PORTS`] ingress ports. CHECK is exempt: it publishes no ports.
 fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Error> {
     // A port with a specific `hostIP` is published only on this host, so it does not count.
     let count = mappings.iter().filter(|mapping| mapping.port.address().is_none()).count();
@@ -173,6 +173,9 @@ fn check_ingress_limit(request: &Request, mappings: &[Mapping]) -> Result<(), Er
 }
 
 /// Refuses the keys that cannot be combined with `ingress`, which publishes the ports on all hosts of an overlay.
+///
+/// The other hosts do not get this configuration, so they could not apply its conditions. The keys for masquerading
+/// conflict because `ingress` keeps the client's source address.
 fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     const CONFLICTING_KEYS: [&str; 5] =
         ["masqAll", "conditionsV4", "conditionsV6", "externalSetMarkChain", "markMasqBit"];

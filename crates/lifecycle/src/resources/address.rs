@@ -92,8 +92,8 @@ fn resolve_conflicts(
         return Ok(());
     }
     refuse_conflict(session.kernel, name, net)?;
-    // Pin the bridge's MAC address. Otherwise the bridge takes the lowest address of its ports, and all zeros after the
-    // last port is deleted.
+    // Pin the bridge's MAC address. Otherwise the bridge takes the lowest MAC address of its ports, and all zeros after
+    // the last port is deleted.
     if matches!(link.kind, LinkKind::Bridge { .. }) {
         let mac = link.mac.filter(|mac| mac.is_assignable()).unwrap_or_else(|| session.kernel.random_mac());
         session.apply(Netns::Host, Change::Mac(LinkName::Index(index), mac))?;
@@ -149,8 +149,8 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
         return Ok(());
     }
     // Try a route lookup first. A dump is slow, because the kernel visits the routes of every container's link.
-    let member = net.hosts().next_back().unwrap_or(net.addr());
-    let route = session.kernel.route_to(Netns::Host, member).ok().flatten();
+    let last_address = net.hosts().next_back().unwrap_or(net.addr());
+    let route = session.kernel.route_to(Netns::Host, last_address).ok().flatten();
     let is_direct = route.is_some_and(|route| route.link == index && route.gateway.is_none() && !route.local);
     if is_direct || session.kernel.routes(Netns::Host, index)?.iter().any(is_wanted) {
         return Ok(());
@@ -207,8 +207,9 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     }
     let mut other_addresses = kernel.all_addresses(Netns::Host)?;
     other_addresses.retain(|(index, _)| *index != link.index);
-    let is_lost = |net: &IpNet| net.prefix_len() <= address.prefix_len();
-    let subnets = other_addresses.iter().filter(|(_, net)| address.contains(&net.addr()) && is_lost(net));
+    // The longest prefix wins: a new /24 may take traffic from an existing /16 or /24, but not from a /25.
+    let may_be_diverted = |net: &IpNet| net.prefix_len() <= address.prefix_len();
+    let subnets = other_addresses.iter().filter(|(_, net)| address.contains(&net.addr()) && may_be_diverted(net));
     let mut lost: Vec<(u32, String)> =
         subnets.map(|(index, net)| (*index, format!("the host's address {net}"))).collect();
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
@@ -217,7 +218,7 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
         // `longest` is the most specific subnet through which the host reaches the gateway. In many clouds there is
         // none: the gateway has its own /32 or /128 route, which the new subnet cannot override.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
-        if gateway == address.addr() || longest.is_some_and(is_lost) {
+        if gateway == address.addr() || longest.is_some_and(may_be_diverted) {
             lost.push((route.link, format!("the host's default gateway {gateway}")));
         }
     }

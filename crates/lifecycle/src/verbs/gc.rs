@@ -26,7 +26,9 @@ impl<D: Driver> Verbs<'_, D> {
         let (ipam_before, ipam_after) = before_and_after_link(ipam);
         failures.add(ipam_before.map_or(Ok(()), |ipam| ipam.gc(valid)));
 
-        // Describe a placeholder endpoint, only to learn which kind of link the driver uses.
+        // Describe a placeholder endpoint, only to learn which kind of link the driver uses: a link that exists only in
+        // the sandbox (ipvlan), a host link that ADD has moved into the sandbox (host-device), or a link on the host,
+        // such as one end of a veth pair.
         match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac([0; 6])).link) {
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));

@@ -26,8 +26,8 @@ pub enum Intent {
     ///
     /// - With the backend nftables, all endpoints share rules for the whole subnet.
     /// - With the backend iptables, each endpoint has rules for its own address, as in the reference plugin.
-    /// - With either backend, shared nftables rules drop the packets that cannot be masqueraded, and clamp the TCP MSS
-    ///   to the route's MTU.
+    /// - With either backend, shared nftables rules drop packets with `ct state invalid`, which NAT skips, and clamp
+    ///   the TCP MSS to the route's MTU.
     Masquerade {
         /// Interface by which the packets enter the host: the bridge.
         device: String,
@@ -111,7 +111,7 @@ pub enum Intent {
     /// Explicit drop rules still apply. The rules exist once per network, and always use nftables.
     AcceptRouted(IpNet),
     /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT). A port that another
-    /// container has published is an error.
+    /// container has published is an error, unless `Publication::may_wait` allows it.
     Publish(Publication),
 }
 
@@ -290,8 +290,8 @@ pub trait Firewall {
     /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
-    /// Completes [`Firewall::install`]: adds the subnets to their zone of firewalld. The caller does not hold the host
-    /// lock, because firewalld can be slow.
+    /// Completes [`Firewall::install`]: if an intent needs its subnet in a firewalld zone, adds the subnet to that
+    /// zone. The caller does not hold the host lock, because firewalld can be slow.
     ///
     /// # Errors
     /// When firewalld refuses a subnet, or does not answer.

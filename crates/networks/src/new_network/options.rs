@@ -78,7 +78,7 @@ pub(super) enum Scope {
     /// does.
     Field,
     /// The scope of `mtu`. Hosts advertise the value in a field of `OverlayDefinition`, but a host that joins the
-    /// overlay prefers the default in its own `/etc/cni/cnm.toml`.
+    /// overlay prefers a default in its own `/etc/cni/cnm.toml` to the advertised value.
     FieldWithHostDefault,
     /// Each host of an overlay may use its own value, as for `underlay`, because the option depends on the host's
     /// setup. Options that overlays do not support have this scope, too.
@@ -111,7 +111,8 @@ pub(super) struct OptionSpec {
 }
 
 impl OptionSpec {
-    /// Whether a driver supports the option. Chained plugins' options work with every driver that can publish ports.
+    /// Whether a driver supports the option. A chained plugin's option also works with a driver that `drivers` does not
+    /// list, such as `ptp`, if the host routes that driver's packets (`has_ports`).
     fn is_for(&self, driver: Driver) -> bool {
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.has_ports();
         self.drivers == ALL || self.drivers.contains(&driver) || is_for_chained_plugin
@@ -393,7 +394,8 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
 /// `master: …` becomes `option parent: …`.
 ///
-/// `interface_option` is the option that `--interface-name` has set, if the user gave that flag.
+/// The flag `--interface-name` is another way to set an option, such as `parent` for macvlan. If the user gave the
+/// flag, `interface_option` is that option, and the error names the flag.
 pub(crate) fn name_option(
     mut error: Error,
     options: &BTreeMap<String, String>,
