@@ -2,8 +2,7 @@
 //! upstream servers.
 //!
 //! There is one `Handler` for the sockets in each container's network namespace (sandbox), and one for each gateway. A
-//! gateway is the host's address in a container network. In a `NetworkIndex`, the field `servers` lists the gateways,
-//! and the field `forward` lists the configured upstream servers.
+//! gateway is the host's address in a container network.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -110,6 +109,7 @@ impl Handler {
             networks.retain(is_member);
             return Some(networks);
         }
+        // `servers` lists a network's gateway addresses. A query from such an address comes from the host.
         let is_gateway = networks.iter().any(|network| network.servers.contains(&peer.ip()));
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
@@ -183,12 +183,12 @@ impl Handler {
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
-    /// Chooses the upstream servers for a query: the servers of the first network that configures any, or else the
-    /// servers in the host's `resolv.conf`.
+    /// Chooses the upstream servers for a query: the servers of the first network that lists any in `forward`, or else
+    /// the servers in the host's `resolv.conf`.
     ///
-    /// If all networks of a container are internal, its queries must not leave through the host. The configured servers
-    /// are then queried from the container's own namespace. Only a server at the network's gateway address is still
-    /// queried from the host.
+    /// A sandbox's handler normally queries the servers in `forward` from inside the sandbox. Other queries are sent
+    /// from the host. But if all networks of a container are internal, its queries must not leave through the host. The
+    /// host then queries only a server at one of the network's gateway addresses (`network.servers`).
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
         // Use an internal network's upstream servers only if all of the container's networks are internal.

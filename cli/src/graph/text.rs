@@ -40,12 +40,13 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
         text.push('\n');
     }
 
+    // The last line of a shortened list of containers, like "… 5 more (--no-trunc)".
     let more = network.more_text();
-    let problem_bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
+    let bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
     for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - 3)) {
-        text.push_str(&format!("{problem_bar}{line}\n"));
+        text.push_str(&format!("{bar}{line}\n"));
     }
-    text.push_str(&problems(&network.problems, problem_bar, style));
+    text.push_str(&problems(&network.problems, bar, style));
 
     let width = network.containers.iter().map(|container| fit(&container.name, NAME_WIDTH).chars().count()).max();
     for (number, container) in network.containers.iter().enumerate() {

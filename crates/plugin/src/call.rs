@@ -24,7 +24,8 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(kind)?;
-    // A call that is limited to the host must not replace the namespace path that ADD has saved for container DNS.
+    // ADD saves the sandbox's path for cnm's DNS server, which listens in the sandbox. A CHECK or REPAIR that examines
+    // only the host's objects (`is_host_only`) must not replace the saved path.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);

@@ -85,18 +85,21 @@ impl Requester {
             Self::Unknown => None,
         };
 
-        // A wrong guess gives one container's address to another. So leave out static addresses and podman's addresses,
-        // whose requests were not `Anonymous`.
+        // A wrong guess gives one container's address to another. So guess only among the addresses whose request named
+        // neither a container nor an address (`Anonymous`). This leaves out static addresses, and the addresses of
+        // podman's containers in the same network.
         let holders = free_addresses(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
         let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
         match &candidates {
             Some(candidates) => possible.retain(|holder| candidates.iter().any(|candidate| candidate.matches(holder))),
+            // dockerd is probably starting, and then starts only the containers that have a restart policy.
             None => possible.retain(|holder| holder.has_restart_policy),
         }
 
         // A container's MAC address follows from its IPv4 address. After a wrong guess, an earlier IPv6 address would
-        // get another MAC address, and containers that have cached the old one could not reach it.
+        // get another MAC address, and containers that have cached the old one could not reach it. So if the guess may
+        // be wrong, make all `possible` containers get new IPv6 addresses.
         if possible.len() > 1 || candidates.is_some() {
             host_local::forget_ipv6_holders(network, &possible)?;
         }

@@ -1,7 +1,7 @@
 //! Assigns an ingress address to each remote container with published ports.
 //!
-//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
-//! connections to that address, so that the replies return through the same host without SNAT.
+//! An ingress address is a virtual IP address for a remote container, from a range that only this host uses. This host
+//! DNATs connections to that address. A reply's source thus shows that it must return here, and no SNAT is needed.
 //!
 //! Each assignment is stored as a kernel route from the ingress address to the container. A restarted agent reads these
 //! routes and keeps the assignments, so open connections survive.

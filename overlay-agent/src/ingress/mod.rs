@@ -1,12 +1,12 @@
 //! The routing mesh: publishes the ports of containers on every host of their overlay, if the network has `ingress`.
 //!
 //! [`RoutingMesh::add_local`] reads the ports of this host's containers, which the plugin `portmap` has published. The
-//! other hosts learn them with the containers. [`RoutingMesh::write`] makes this host send connections to the
+//! agent advertises these ports to the other hosts. [`RoutingMesh::write`] makes this host send connections to the
 //! containers of all hosts: it writes load-balancing rules, and an ingress address with a route for each container on
 //! another host.
 //!
-//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
-//! connections to that address, so that the replies return through the same host without SNAT.
+//! An ingress address is a virtual IP address for a remote container, from a range that only this host uses. This host
+//! DNATs connections to that address. A reply's source thus shows that it must return here, and no SNAT is needed.
 
 mod addresses;
 mod drained;
@@ -377,8 +377,8 @@ impl Ingress {
     }
 }
 
-/// Whether `changes` require rewriting the routing mesh: they concern a gateway or a container with published ports, in
-/// a network with `ingress`.
+/// Whether `changes` require rewriting the routing mesh: in a network with `ingress`, they concern a container with
+/// published ports, or another host's gateway, to which replies are sent.
 pub(crate) fn is_affected_by(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));

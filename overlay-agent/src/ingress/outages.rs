@@ -21,7 +21,7 @@ const OUTAGE_TIME: Duration = Duration::from_secs(80);
 pub(crate) struct Outages(BTreeMap<(Vni, IpAddr), (RemoteNetwork, Instant)>);
 
 impl Outages {
-    /// Records the start of a host's outage, and saves its gateway and its containers with published ports.
+    /// Begins a host's outage: saves the host's own endpoint (the gateway) and its containers with published ports.
     pub(crate) fn begin(&mut self, vni: Vni, vtep: IpAddr, remote: &RemoteNetwork) {
         let mut host = RemoteNetwork::default();
         for (mac, located) in remote.endpoints.iter().filter(|(_, located)| located.vtep == vtep) {
@@ -29,7 +29,7 @@ impl Outages {
                 host.endpoints.insert(*mac, located.clone());
             }
         }
-        // Also save the host's range of DNAT targets, which is needed to send local containers' replies back to it.
+        // Save the host's range of ingress addresses: a reply whose source is in that range must go back to that host.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
         // Keep the endpoints from an earlier outage if the host has failed again before it could resend them.

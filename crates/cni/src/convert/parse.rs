@@ -99,7 +99,8 @@ fn parse_routes(node: &Node<'_>) -> Result<Vec<Route>, Error> {
 }
 
 impl Route {
-    /// Parses a route of a result or of an `ipam` configuration. Unknown keys are ignored; nerdctl adds `gateway`.
+    /// Parses a route of a result or of an `ipam` configuration. Unknown keys are ignored, such as the key `gateway`
+    /// that nerdctl writes into routes.
     ///
     /// # Errors
     /// Code 6 or 7, with the path of the invalid value.

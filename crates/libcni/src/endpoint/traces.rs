@@ -5,9 +5,10 @@
 //! in the saved result: the interface name, the MAC address and the IP addresses.
 //!
 //! The "saved result" is the output of ADD that the runtime has stored, and the "saved path" is that ADD's `CNI_NETNS`.
-//! The caller tries `find_marked`, `find_unmarked` and `find_hidden` in this order, and falls back to `without_link`.
-//! In the returned [`Endpoint`], `netns` is the path that DEL will get, and [`LinkState::Foreign`] means that the link
-//! is not known to be cnm's.
+//! The caller first searches by the mark (`find_marked`), then by the traces at the saved path (`find_unmarked`), and
+//! then in the other namespaces (`find_hidden`). If no link is found, it calls `without_link`. In the returned
+//! [`Endpoint`], `netns` is the path that DEL will get, and [`LinkState::Foreign`] means that the link is not known to
+//! be cnm's.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -74,8 +75,8 @@ impl<'a> Traces<'a> {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
             // The link matches ADD's saved result only in part, so it may belong to another container. Give DEL the
-            // namespace's path only if the link has a saved IP address or a saved MAC address that is its own. Never
-            // give DEL a path in `/proc`, because the PID may have been reused.
+            // namespace's path only if the link has a saved IP address or the saved MAC address (see
+            // `has_identifying_mac`). Never give DEL a path in `/proc`, because the PID may have been reused.
             let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
@@ -107,6 +108,8 @@ impl<'a> Traces<'a> {
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
+            // Another attachment's mark rules the link out, unless a meta plugin like Multus may have called cnm with
+            // another network name.
             Some(_) if self.needs_link => false,
             _ => self.has_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };

@@ -140,7 +140,8 @@ impl Rule {
         self.load_key(selectors, set).then([Expression::Lookup(set)])
     }
 
-    /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a key, until its element expires.
+    /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a given key. Further packets with that key
+    /// do not match until the key expires from the set.
     pub(crate) fn once(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.not_in(selectors, set).load_key(selectors, set).then([Expression::Add(set)])
     }
@@ -258,9 +259,9 @@ impl Rule {
     }
 
     /// Appends a `fib` expression, which looks up a route. `result` selects the route's property that is compared with
-    /// `reply`.
-    fn fib(self, result: u32, flags: u32, operator: Operator, reply: u32) -> Self {
-        let bytes = reply.to_ne_bytes().to_vec();
+    /// `expected`.
+    fn fib(self, result: u32, flags: u32, operator: Operator, expected: u32) -> Self {
+        let bytes = expected.to_ne_bytes().to_vec();
         self.then([Expression::Fib { result, flags }, Expression::Compare { operator, bytes }])
     }
 

@@ -3,8 +3,8 @@
 //! In cnm 0.1.0-beta, all overlays share one chain and the same sets of hosts. The upgrade gives each overlay its own
 //! chain and sets.
 //!
-//! That release's `overlay-agent` writes to the shared sets until it is restarted. So a newer agent replaces them when
-//! it starts. A plugin replaces them only if no overlay uses the agent.
+//! The shared sets must stay while that release's `overlay-agent` runs, because it writes to them. So the newer agent
+//! replaces the sets at startup. A plugin replaces them only if no overlay uses the agent.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
@@ -73,16 +73,16 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
 
         let senders = nft.elements(&SENDERS)?;
         let mut steps = snapshot.create_chains(nft)?;
-        for Element { key: place, comment, .. } in overlays {
+        for Element { key: port_vni, comment, .. } in overlays {
             // The key has two bytes of port and three bytes of VNI, each padded to four bytes.
-            let [a, b, _, _, c, d, e, _] = place[..] else { continue };
+            let [a, b, _, _, c, d, e, _] = port_vni[..] else { continue };
             let overlay = Overlay { port: u16::from_be_bytes([a, b]), vni: u32::from_be_bytes([0, c, d, e]) };
             steps.extend(overlay.create(nft)?);
             for (old_set, new_set) in SENDERS.into_iter().zip(Senders::of(overlay).sets()) {
                 for Element { key, .. } in senders.iter().filter(|sender| sender.set.name == old_set.name) {
-                    // The new key is the old key without port and VNI (`place`). An old key is either
+                    // The new key is the old key without port and VNI. An old key is either
                     // `port . vni . address` or `interface . port . vni`.
-                    if let Some(sender) = key.strip_prefix(&place[..]).or_else(|| key.strip_suffix(&place[..])) {
+                    if let Some(sender) = key.strip_prefix(&port_vni[..]).or_else(|| key.strip_suffix(&port_vni[..])) {
                         steps.push(Step::AddElement(Element::new(new_set, Key::default().bytes(sender))));
                     }
                 }

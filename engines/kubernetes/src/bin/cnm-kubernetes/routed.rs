@@ -24,7 +24,7 @@ use crate::policy::{NodeState, PolicyThread};
 
 /// The pause between two iterations (rounds) of the reconciliation loop.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long reconciliation is delayed after a node has changed, so that one pass handles a burst of changes.
+/// The delay between a node's change and the round that it triggers, so that one round handles a burst of changes.
 const SETTLING_TIME: Duration = Duration::from_millis(50);
 /// After this time without a Node event, the daemon sends a test request to the API. If the network silently drops
 /// packets, the watch alone needs more than a minute to notice.
@@ -42,7 +42,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     let mut node = RoutedNode::new(settings.clone())?;
     // This child process restores the pods' rules if another program deletes them. It is started once the node has its
     // CNI configuration.
-    let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
+    let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
     let mut events = api::watch_nodes(client, None);
     let policies = PolicyThread::start(settings)?;
     let mut reporter = Reporter::default();
@@ -53,16 +53,15 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
     loop {
         tokio::select! {
             _ = terminate.recv() => break,
-            error = watcher.failure() => return Err(error),
+            error = repairer.failure() => return Err(error),
             Some(event) = events.next() => {
                 last_contact = Instant::now();
-                // `handle` applies most Node events directly. For the other events, bring the next periodic
-                // reconciliation forward.
-                let is_list = matches!(event, Ok(NodeEvent::All(_)));
+                // `handle` applies most Node events directly. For the other events, bring the next round forward.
+                let lists_all_nodes = matches!(event, Ok(NodeEvent::All(_)));
                 if node.handle(event) == Update::NeedsFullSync {
                     next_round = next_round.min(Instant::now() + SETTLING_TIME);
                 }
-                if is_list {
+                if lists_all_nodes {
                     policies.configure(node_state(&node));
                 }
                 continue;
@@ -84,7 +83,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         node.recheck_api(api_answers).await;
         let mut problems = node.run_round(async |patch| api::patch_node(client, &settings.node, patch).await).await;
         if node.has_network()
-            && let Err(error) = watcher.start()
+            && let Err(error) = repairer.start()
         {
             problems.push(Problem::critical(
                 format!("{error:#}"),
@@ -107,7 +106,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         reporter.report(problems)?;
         next_round = Instant::now() + INTERVAL;
     }
-    watcher.stop().await;
+    repairer.stop().await;
     Ok(())
 }
 

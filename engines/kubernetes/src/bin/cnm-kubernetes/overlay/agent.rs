@@ -78,7 +78,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         );
     };
 
-    // With `None`, the overlay's settings come only from the environment variables.
+    // Take the overlay's settings from the environment variables alone, without earlier settings as defaults (`None`).
     let overlay = settings
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
