@@ -116,7 +116,7 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
 
     // A macvlan or ipvlan container has no link on the host. So also look in the other namespaces for links whose alias
     // or group shows that a container or network still exists. Skip veth, ifb and VXLAN devices there: only another cnm
-    // that runs inside that namespace would have labelled them.
+    // that runs inside that namespace would have set their marks.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);
@@ -196,7 +196,7 @@ fn find_device<'a>(
     Ok(match (&rule_owner.id, &rule_owner.device, rule_owner.address) {
         // There is no link to examine in three cases:
         // - The rules are for a whole network. Link groups and aliases already show whether the network exists.
-        // - The rules are for a subnet, and newer rules have replaced them.
+        // - The rules are for a subnet, and are redundant: newer rules accept the same subnet on the same interface.
         // - The rules name neither an interface nor an address.
         (RuleOwnerId::Network(_) | RuleOwnerId::Subnet { is_replaced: true, .. }, ..) | (_, None, None) => None,
         (_, Some(name), _) => links.iter().find(|link| link.name == *name),
@@ -232,7 +232,8 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
     let holder = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
     match (&rule_owner.id, holder) {
         // A subnet is in use if a container on the bridge has an address in it, or has unknown addresses. Each bridge
-        // port's alias lists its container's addresses, or has `[?]` if they did not fit.
+        // port's alias lists its container's addresses, or has `[?]` if they did not fit. A VXLAN port also
+        // counts, because it leads to the containers of other hosts.
         (RuleOwnerId::Subnet { subnet, .. }, _) => {
             find_port(&|address| subnet.contains(&address)).is_some()
                 || ports().any(|port| {

@@ -139,8 +139,8 @@ impl Policy {
             let blocks = ranges::merge(blocks);
             peers.push(Peer::Ranges(blocks.clone()));
             if direction == Direction::Ingress {
-                // Also allow the gateway address of each node in these blocks: a node uses that source address for the
-                // pods of other nodes.
+                // A node's packets to pods on other nodes come from its gateway address, the first address of its
+                // `podCIDR`. So if the blocks contain a node's address, also allow that node's gateway address.
                 peers.push(Peer::Group(Group::Gateways(blocks)));
             }
         }

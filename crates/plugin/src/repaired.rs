@@ -2,7 +2,7 @@
 //! deleted with the container's interface (the *endpoint*).
 //!
 //! `cnm repair` restores objects by calling the plugin with REPAIR, cnm's extension of CNI. The chained plugin's DEL
-//! can miss these objects: it may have run just before the repair, or the runtime may call the reference plugin of that
+//! can miss these objects if it ran just before the repair, or if the runtime calls the reference plugin of the same
 //! name. But the *driver* (the main plugin, such as `bridge`) of a repaired endpoint is always cnm's, and its DEL runs
 //! last. So REPAIR first writes the plugin's [`Cleanup`]s into a file of the endpoint, and the driver's DEL and GC
 //! execute them.

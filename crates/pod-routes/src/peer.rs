@@ -121,8 +121,8 @@ impl Peer {
     }
 }
 
-/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet. The modes
-/// need no check, because nodes advertise addresses only in the mode `direct`.
+/// Returns the remote node's address, if both nodes have the mode `direct` and are in each other's subnet. In any other
+/// mode, a node's advertisement has no `addresses`.
 fn direct_next_hop(local: &Advertisement, remote: &Advertisement, family: Family) -> Option<IpAddr> {
     let local = local.addresses.iter().find(|address| Family::of(address.addr()) == family)?;
     let remote = remote.addresses.iter().find(|address| Family::of(address.addr()) == family)?;

@@ -51,7 +51,7 @@ pub fn ask(mut stream: &UnixStream, request: &str, framing: Framing, timeout: Du
 pub enum Replace {
     /// Always replace the socket. This is for a daemon whose lock file already excludes a second instance.
     ///
-    /// A test connection could mislead such a daemon: a killed instance may release the lock while its socket still
+    /// With `IfStale`, such a daemon could fail to start: a killed instance may release the lock while its socket still
     /// accepts connections.
     Always,
     /// Replace the socket only if it refuses connections.

@@ -44,10 +44,10 @@ pub struct OverlayTables {
     hosts: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
-    /// The networks that another control plane, such as FRR, managed at the last update.
+    /// The networks whose firewall rules showed another control plane, such as FRR with EVPN, at the last update.
     foreign: Vec<Vni>,
-    /// The networks that ADD or `network create` has reported to this agent, so they do not use EVPN. The firewall
-    /// rules normally show that, but another program may flush them.
+    /// The networks that ADD or `network create` has reported to this agent. The agent is certainly their control
+    /// plane, so it may restore their VXLAN filter rules after another program has flushed the firewall.
     pub(crate) claimed: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
     local: Option<Vec<ListedEntry>>,
@@ -67,13 +67,13 @@ pub struct Update {
 }
 
 impl OverlayTables {
-    /// Opens the netlink sockets in the current network namespace.
+    /// Opens the netlink sockets in the current network namespace, and upgrades the firewall rules of cnm 0.1.0-beta.
     ///
     /// Entries that a previous process wrote for a host stay for `stale_time`, or until all endpoints of the host are
     /// known ([`OverlayTables::add_complete_hosts`]).
     ///
     /// # Errors
-    /// If no netlink socket can be opened, or the kernel refuses the upgrade from 0.1.0-beta.
+    /// If no netlink socket can be opened, or the kernel refuses the upgrade of the rules.
     pub fn open(stale_time: Duration) -> Result<Self, KernelError> {
         Ok(Self::new(Box::new(KernelTables::open()?), stale_time))
     }
@@ -107,7 +107,7 @@ impl OverlayTables {
     }
 
     /// Whether to keep the kernel entries that the previous agent process wrote for the host with the tunnel address
-    /// `vtep`. They stay during the start-up period, until that host's full list of endpoints has arrived.
+    /// `vtep`. They stay during the grace period, until that host's full list of endpoints has arrived.
     #[must_use]
     pub fn keeps_stale_entries(&self, vtep: IpAddr) -> bool {
         self.is_starting() && !self.complete_hosts.contains(&vtep)

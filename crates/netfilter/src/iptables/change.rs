@@ -44,7 +44,8 @@ impl Change {
         }
     }
 
-    /// Moves the deletions of rules and chains to the end, because they would shift the positions of new rules.
+    /// Moves the deletions of rules and chains to the end. Deleting a rule renumbers the rules after it, which would
+    /// make the `number` of a later `InsertAfter` wrong.
     pub(crate) fn delete_last(changes: &mut Vec<Self>) {
         let deletions: Vec<Self> =
             changes.extract_if(.., |change| matches!(change, Self::Delete(..) | Self::DeleteChain(..))).collect();
@@ -66,8 +67,8 @@ impl Change {
 
     /// Returns the script for `iptables-restore`.
     ///
-    /// The tables take effect one after another. `raw` comes before `nat`, so that the DNAT rules are never active
-    /// without the rules in `raw`, which drop packets that must not be redirected.
+    /// The tables take effect one after another, in reverse alphabetical order. That puts `raw` before `nat`, so the
+    /// DNAT rules are never active without the rules in `raw`, which drop packets that must not be redirected.
     pub(crate) fn script(changes: &[Self]) -> String {
         let tables: BTreeSet<&str> = changes.iter().map(Self::table).collect();
         let lines =

@@ -45,6 +45,7 @@ const CONDITIONS: [(&str, Condition); 7] = [
     (ENABLE_IPV6, |choices, _| choices.is_undecided(Family::V6)),
     ("no_default_route", |choices, _| !choices.dhcp),
     ("metric", |choices, _| choices.has_default_route()),
+    // The option `ingress` (the routing mesh) is refused together with `--internal` or `icc=false`.
     ("ingress", |choices, options| !choices.internal && choices.driver_key(options, "icc") != false),
 ];
 
@@ -110,7 +111,8 @@ impl Defaults {
 
     /// Reads a new network's default options from `/etc/cni/cnm.toml`.
     ///
-    /// If the cluster already has an overlay of this name, only these defaults are returned:
+    /// If the cluster already has an overlay of this name, or this host has a network of this name, a new overlay gets
+    /// only these defaults:
     /// - options that may differ between hosts, such as `underlay`;
     /// - `encrypted`, so that a host whose file demands encryption fails to join an unencrypted overlay.
     ///

@@ -10,7 +10,8 @@ use libcni::runtime::Runtime;
 
 /// Adds the networks that the `attachments` of existing containers use, but `networks` lacks.
 ///
-/// Such a network replaces a different built-in network of the same name. For example, nerdctl has its own `bridge`.
+/// `networks` may include cnm's built-in networks `bridge`, `host` and `none`. If a container uses a different network
+/// with such a name, like nerdctl's own `bridge`, that network replaces the built-in one.
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &[Attachment]) {
     let locator = Locator::default();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
@@ -19,8 +20,8 @@ pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attach
             continue;
         }
         let Ok(saved) = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir) else { continue };
-        let is_built_in = listed.is_some_and(|index| has_same_bridge(&networks[index], &saved));
-        if is_built_in || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
+        let uses_listed = listed.is_some_and(|index| has_same_bridge(&networks[index], &saved));
+        if uses_listed || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
             continue;
         }
 

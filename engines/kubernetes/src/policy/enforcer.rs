@@ -170,8 +170,8 @@ impl Enforcer {
             _ => return Ok(()),
         }
 
-        // Writing the namespaces' marker files can fail on a full disk. Update the pods' firewall rules anyway, and
-        // return the write error afterwards.
+        // Tell the CNI plugin which namespaces have policies, with one file for each. That can fail on a full disk.
+        // Update the pods' firewall rules anyway, and return the write error afterwards.
         let mut written = Ok(());
         if self.needs_scan {
             let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();

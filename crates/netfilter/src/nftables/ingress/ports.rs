@@ -2,8 +2,8 @@
 //!
 //! The map `ingress_ports` sends each port's connections to a chain that load-balances between its containers.
 //!
-//! `overlay-agent` knows all ingress ports from the cluster's state, and writes missing rules again. So the code that
-//! upgrades cnm's tables to a new layout need not carry these rules over.
+//! These rules may get lost, for example when an upgrade changes the layout of cnm's tables. `overlay-agent` then
+//! writes them again, because it knows all ingress ports from the cluster's state.
 //!
 //! The changes for thousands of ports do not fit into one nftables transaction, and the agent may be killed between two
 //! transactions. So the changes are ordered such that each transaction leaves working rules.
@@ -247,7 +247,7 @@ fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, 
 }
 
 /// Whether an element of the set `hairpins4` or `hairpins6` is for a container on another host. Such a container is
-/// listed with an alias from the routing mesh's address range.
+/// listed with its ingress address.
 fn is_remote(element: &Element) -> bool {
     let address = element.key.get(DataType::Ifname.length()..).unwrap_or_default();
     let v4 = || address.get(..4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).map(IpAddr::from);

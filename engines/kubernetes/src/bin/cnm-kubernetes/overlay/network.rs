@@ -1,7 +1,8 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 //!
 //! This is the privileged process of the mode `overlay`. The less privileged `cnm-kubernetes agent` generates the
-//! configuration. `cnm repair --watch` restores the network's firewall rules if another program deletes them.
+//! configuration, and starts the daemon `overlay-agent`. `cnm repair --watch` restores the network's firewall rules if
+//! another program deletes them.
 
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// SIGTERM. `agent` is that process, or `None` if it runs in another container.
 pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
-    // If the agent runs in another container, use a placeholder without a command. The placeholder is never started, so
+    // If `agent` is `None`, use a placeholder without a command. The placeholder is never started, so
     // it never fails, and stopping it does nothing.
     let mut agent = agent.unwrap_or_else(|| Daemon::new(&[]));
     let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
@@ -30,10 +31,10 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
     let mut failure = LastFailure::default();
     loop {
         let wanted = files::read(files::NETWORK);
-        // Pods cannot start without `overlay-agent`, so install the configuration only when the agent's socket accepts
+        // Pods cannot start without `overlay-agent`, so install the configuration only when its socket accepts
         // connections.
-        let has_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
-        if has_agent
+        let has_overlay_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
+        if has_overlay_agent
             && wanted != applied
             && let Some(text) = &wanted
             // `report` logs an error, and returns `Some` only on success.
@@ -49,7 +50,7 @@ pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
             failure.report(network_file::install(serde_json::from_str(text)?));
         }
         let waiting =
-            (!has_agent || applied.is_none()).then_some("overlay-agent does not run; see the log of cnm's pod");
+            (!has_overlay_agent || applied.is_none()).then_some("overlay-agent does not run; see the log of cnm's pod");
         // Pass the reason why the node is not ready, if any, to the readiness probe.
         files::report(failure.0.as_deref().or(waiting))?;
 

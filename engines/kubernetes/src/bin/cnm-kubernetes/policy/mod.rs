@@ -33,7 +33,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the Event about unenforced policies is repeated. The API deletes an Event after an hour.
 const EVENT_INTERVAL: Duration = Duration::from_secs(50 * 60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the policy thread has not published its status for this time, the daemon exits, so that kubelet restarts it.
+/// If the policy thread has not published a report for this time, the daemon exits, so that kubelet restarts it.
 const MAX_SILENCE: Duration = Duration::from_secs(120);
 
 /// The data about the nodes that the daemon's main loop passes to the thread that enforces NetworkPolicies.
@@ -41,6 +41,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(120);
 pub(crate) struct NodeState {
     pub(crate) enforcement: Enforcement,
     /// The addresses of each node, by its gateway address (the first address of its `podCIDR`).
+    ///
+    /// A node's packets to pods on other nodes come from the gateway address, so a policy that allows the node must
+    /// allow that address.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// This node's address.
     pub(crate) address: Option<IpAddr>,
