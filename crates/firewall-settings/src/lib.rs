@@ -7,8 +7,8 @@
 //! {"acceptPublishedPorts": false, "allowedTables": ["inet filter"], "forbiddenTables": ["inet vpn"]}
 //! ```
 //!
-//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and cnm 0.3.0 rejects unknown keys in that
-//! file.
+//! These settings are not in `cnm.toml`: the plugins have no TOML parser, and after a downgrade, cnm 0.3.0 would reject
+//! the unknown keys in that file.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -78,7 +78,7 @@ impl<'a> PluginChain<'a> {
             request["prevResult"] = json!(result);
         }
         // Nomad kills a container whose CHECK fails, so cnm's plugins check only the essentials of a Nomad container.
-        // `ALL_PROBLEMS` requests the full check.
+        // Here the caller is cnm, which kills no container, so request the full check with `ALL_PROBLEMS`.
         if self.attachment.args.iter().any(|(key, _)| key == "NOMAD_ALLOC_ID") {
             request[ALL_PROBLEMS] = true.into();
         }
@@ -104,15 +104,15 @@ impl<'a> PluginChain<'a> {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
         // `STARTING_UNTIL` means that Docker is starting the container. cnm's Docker driver has then already chosen the
-        // addresses, and has recorded that they belong to this container.
+        // addresses and recorded that they belong to this container, so `host-local` need not remember them.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }
         request
     }
 
-    /// Makes `host-local` remember the containers' addresses if cnm or one of its drivers has created the network. A
-    /// configuration with its own `ipam.args` stays unchanged.
+    /// Makes `host-local` give a restarted container its earlier addresses, if cnm or one of its drivers has created
+    /// the network. A configuration with its own `ipam.args` stays unchanged.
     fn enable_stable_addresses(&self, request: &mut Value) {
         let ipam = &request["ipam"];
         if self.network.metadata.origin != Origin::Other && ipam["type"] == "host-local" && ipam["args"].is_null() {

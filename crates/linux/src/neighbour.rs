@@ -34,7 +34,7 @@ pub enum Entry {
         /// The host's tunnel address.
         vtep: IpAddr,
     },
-    /// In the forwarding table of a bridge: a MAC address is reached through this port.
+    /// In the forwarding table of a bridge: a MAC address is reached through the bridge port that the entry belongs to.
     Port {
         /// The MAC address.
         mac: Mac,
@@ -154,7 +154,9 @@ fn parse(message: &Message<'_>) -> Option<ListedEntry> {
     entry(header, attributes, mac(attributes)?)
 }
 
-/// Parses a notification about an entry: whether it exists now, and the entry. Deleted neighbours have no MAC address.
+/// Parses a notification about an entry: whether it exists now, and the entry.
+///
+/// The kernel reports a deleted neighbour without its MAC address, so all zeros (`BROADCAST`) serve as a placeholder.
 #[must_use]
 pub fn parse_notification(message: &Message<'_>) -> Option<(bool, ListedEntry)> {
     let exists = message.kind == RTM_NEWNEIGH;

@@ -164,8 +164,8 @@ impl Plugin for Dhcp {
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
 
-    /// Makes the daemon request the address in prevResult, unless the attachment has a valid lease. A call from `cnm
-    /// repair --watch` does not wait for a DHCP server.
+    /// Makes the daemon request the address in prevResult, unless the attachment has a valid lease. A repair of only
+    /// the host's side (`is_host_only`), as by `cnm repair --watch`, does not wait for a DHCP server.
     fn repair(&self, request: &Request) -> Result<(), Error> {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
@@ -200,8 +200,8 @@ impl Plugin for Dhcp {
         // Parse the configuration only to report its errors.
         DhcpConf::parse(request)?;
         let daemon = DaemonClient { socket: &socket, path: &request.path };
-        // STATUS succeeds without a daemon, because the first ADD starts one. A running daemon is queried below,
-        // because it may be the reference plugin's daemon, with which ADD would fail.
+        // Succeed if there is neither a running daemon nor a lease file, because the first ADD starts the daemon.
+        // Otherwise query the daemon: it may be the reference plugin's daemon, with which ADD would fail.
         if !daemon.may_have_leases() {
             return Ok(());
         }

@@ -36,7 +36,7 @@ Keys: one of
   kernelpath  its path below /sys/devices/
   pciBusID    its PCI address, e.g. 0000:03:00.1
 and ipam, dns. The runtime can name the device in runtimeConfig.deviceID (a PCI address or an auxiliary device).
-A card with a driver for DPDK stays where it is, and with DPDKMode: true every device not selected by PCI address.";
+A card with a DPDK driver is not moved. With DPDKMode: true, a device not selected by PCI address is not moved either.";
     const KEYS: &'static [&'static str] = &["device", "hwaddr", "kernelpath", "pciBusID", "DPDKMode"];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {

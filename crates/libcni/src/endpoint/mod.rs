@@ -159,13 +159,16 @@ impl Locator {
                 return Ok(marked);
             }
         }
-        // No link's name or alias identifies the attachment. Look for a link that resembles ADD's saved result: first
-        // in the namespace at `attachment.netns`, then in all other namespaces.
+        // No marked link was found. In the namespace at `attachment.netns`, look for an unmarked link that resembles
+        // ADD's saved result, for example by its MAC and IP addresses.
         if let Some(namespace) = &saved
             && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
         {
             return Ok(unmarked);
         }
+        // The link is "hidden" if `attachment.netns` does not lead to it, for example because the container has moved
+        // it. So look for a link with the saved MAC address in the namespaces of all processes. A veth needs no such
+        // search: wherever the container's end is, `find_veth` would have found the host's end.
         if !traces.had_veth
             && let Some(hidden) = self.search(|namespace| traces.find_hidden(namespace))
         {

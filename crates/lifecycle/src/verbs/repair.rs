@@ -42,8 +42,8 @@ impl<D: Driver> Verbs<'_, D> {
         let link =
             Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }.find(kernel)?;
 
-        // Reserve the container's addresses again. If that fails with DHCP, continue, and return the error at the end.
-        // With any other IPAM plugin, fail at once.
+        // Reserve the container's addresses again. If that fails with DHCP, return the error only at the end: a fault
+        // on the host may be why the DHCP server is unreachable. With any other IPAM plugin, fail at once.
         let leased = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
             Some(ipam) => {
@@ -52,8 +52,7 @@ impl<D: Driver> Verbs<'_, D> {
             }
             None => Ok(()),
         };
-        // If the DHCP lease could not be restored, the sandbox must not get the address. Still repair the host's side,
-        // because a fault there may be why the DHCP server is unreachable.
+        // Without its DHCP lease, the sandbox must not get the address, so repair only the host's side.
         let scope = if leased.is_ok() { scope } else { Scope::Host };
         scope.limit(&mut endpoint.resources);
         scope.limit(&mut join.endpoint);
@@ -87,12 +86,13 @@ impl Attached<'_> {
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
         // Stop if a link that another program has created, such as an administrator's bridge, is missing or down.
+        // A missing link cannot show who created it, so ADD has listed these foreign links in `alias`.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
-        // The new alias lists the other programs' links again, so that a later repair does not recreate them.
+        // The new alias lists the foreign links again, so that a later repair does not recreate them.
         let port = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
@@ -100,7 +100,7 @@ impl Attached<'_> {
         let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
-            // Put the veth's real name (`port`) into the descriptions. The link itself is not renamed.
+            // `port` is the real name of the host's veth. Put that name into the descriptions; no link is renamed.
             rename_link(&mut link_resources, &link.name, &port);
             rename_link(&mut lease_resources, &link.name, &port);
             // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for

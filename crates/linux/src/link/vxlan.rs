@@ -20,9 +20,9 @@ const IFLA_VXLAN_LOCAL6: u16 = 17;
 /// The range of UDP source ports of VXLAN packets; the end is exclusive. A hash of the inner connection selects the
 /// port.
 ///
-/// Conntrack has an entry for each source port and host. With the kernel's default of 28,000 ports, each container
-/// connection would add two entries on each host. 128 ports are enough to balance packets over receive queues and
-/// paths.
+/// Conntrack has an entry for each source port and remote host. With the kernel's default of 28,000 ports, nearly every
+/// container connection would get its own ports, and so add two entries (one per direction) at both ends of the tunnel.
+/// 128 ports are enough to balance packets over receive queues and paths.
 const SOURCE_PORTS: [u16; 2] = [49152, 49152 + 128];
 
 /// Writes the settings of a new VXLAN device.

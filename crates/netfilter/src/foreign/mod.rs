@@ -9,8 +9,9 @@
 //! The first packet takes this path. Steps 2 to 4 usually have the same priority, so their order is not fixed.
 //!
 //! 1. `publish-prerouting` in `inet cnm` changes the destination to 10.1.2.3:80 (DNAT).
-//! 2. cnm's forward chains drop what the network forbids: `firewall-forward` (which calls `admin`), `isolate-forward`,
-//!    `gateway-mode-forward`, `ingress-policy-forward`, `overlays-forward` and `ingress-addresses-forward`.
+//! 2. cnm's forward chains drop what the network forbids: `firewall-forward` (which calls the administrator's rules in
+//!    the chain `admin`), `isolate-forward`, `gateway-mode-forward`, `ingress-policy-forward`, `overlays-forward` and
+//!    `ingress-addresses-forward`.
 //! 3. `FORWARD` of iptables has four parts:
 //!    - `CNI-FORWARD` calls `CNI-ADMIN`, then `CNM-<hash>`, which accepts packets from the subnet and established
 //!      connections to it ([`iptables_accept`]). The client's first packet is neither.

@@ -30,7 +30,8 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) namespaces: &'a [&'a Namespace],
     /// The namespace that has sent the probe. It is the host if the probe imitates another machine's packet.
     pub(crate) origin: &'a Namespace,
-    /// The link at which the probe was injected. `None` if the probe was sent through a socket.
+    /// The link at which the probe was injected, as if it had arrived from another machine. `None` if the probe was
+    /// sent through a socket.
     pub(crate) arrival: Option<&'a Link>,
     pub(crate) probe: Probe,
     pub(crate) send_error: Option<io::Error>,
@@ -47,7 +48,7 @@ impl<'a> Diagnosis<'a> {
             return Ok(self.examine_reply()?.map(|cause| Cause { is_for_reply: true, ..cause }));
         }
         let cause = match self.request.last() {
-            // The probe has passed the input hook, and no rule has dropped it (`is_final`), so examine the server.
+            // The probe has passed the input hook and was not dropped (`!is_final`), so examine the server.
             Some(hop) if hop.is_delivered() && !hop.is_final() => server::explain(hop, self.probe.protocol)?,
             _ => self.explain_loss(&self.request)?,
         };
@@ -75,7 +76,8 @@ impl<'a> Diagnosis<'a> {
 
     /// Checks that the reply returns to the client, with the addresses that the client expects.
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
-        // `is_stopped` is no loss: the trace's own rule has dropped the reply on purpose.
+        // If the probe imitates another machine's packet, the trace drops the reply on purpose before it leaves the
+        // host (`is_stopped`). Such a reply is not lost.
         let Some(last) = self.reply.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
             return self.explain_loss(&self.reply).map(Some);
         };
@@ -127,6 +129,7 @@ impl<'a> Diagnosis<'a> {
             (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
                 routing::explain(hop, self.origin)
             }
+            // An ordinary packet counts as delivered after the input hook, so this one is still wrapped in VXLAN.
             (Layer::Ip, HookPoint::Input) => {
                 Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel")
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))

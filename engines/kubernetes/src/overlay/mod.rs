@@ -1,5 +1,5 @@
 //! Finds the settings for the mode `overlay`, in which all pods share one `vxlan-overlay` network. A cluster that was
-//! installed with cnm 0.2.0 keeps this mode until the operator changes `MODE`. All other modes are called routed.
+//! installed with cnm 0.2.0 keeps this mode until the operator changes `MODE` in cnm's Kubernetes manifest.
 
 pub mod network;
 pub mod nodes;
@@ -28,15 +28,15 @@ pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
 /// Returns `None` if the manifest sets no `MODE` and any node has a mode other than `overlay`.
 ///
 /// # Errors
-/// If no node has advertised its mode yet.
+/// If no node has advertised the overlay's settings in its annotations yet, and the manifest sets no `POD_SUBNETS`.
 pub fn of_cluster(settings: &Settings, nodes: &Nodes) -> anyhow::Result<Option<OverlaySettings>> {
     let mut advertised = nodes.values().filter_map(|node| node.advertisement.as_ref());
     if settings.mode.is_none() && advertised.clone().any(|advertisement| advertisement.mode != Mode::Overlay) {
         return Ok(None);
     }
     settings.overlay(advertised.find_map(|advertisement| advertisement.overlay.clone())).map(Some).context(
-        "this cluster has the overlay of 0.2.0, whose settings no node has advertised yet; if no node has it any more, \
-         set MODE to vxlan",
+        "this cluster has the overlay of 0.2.0, whose settings no node has advertised yet; if no node uses the overlay \
+         any more, set MODE to vxlan",
     )
 }
 

@@ -87,12 +87,12 @@ impl Agent<'_> {
         pending.respond(response);
     }
 
+    /// Returns an overlay's settings, and whether `cnm network create` on this host must use them (`binding`).
     fn describe_network(&self, name: &str) -> Response {
         Response::Network { network: self.cluster.find_network(name), binding: self.cluster.is_binding(name) }
     }
 
-    /// Probes the other hosts for a status request. The probes run in another task, so that they do not block the main
-    /// loop.
+    /// Probes the other hosts for a status request, in another task so that the main loop is not blocked.
     fn examine(&mut self, pending: PendingRequest) {
         let mut plan = examine::Plan::new(self.cluster.members());
         if matches!(pending.request, Request::Examine {}) {
@@ -126,7 +126,7 @@ impl Agent<'_> {
         pending.respond_after(LEAVE_TIME, Response::Removed { host, subnets });
     }
 
-    /// Decides whether a container may be connected, and prepares this host for it.
+    /// Decides whether a container may join the overlay that `check` describes, and prepares this host for the ADD.
     async fn admit(&mut self, check: &Check, since: Instant) -> Admission {
         if let Some(problem) = self.encryption.refuse(check, &self.process.config.name) {
             return Admission::Refused(problem);
@@ -134,9 +134,9 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(check, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // Keep a `check` from STATUS, which reserves no address ranges (`claim` is false). If a `Request::Define`
-            // follows, the agent uses the `check` to reserve the ranges, so that the first ADD need not wait for them.
-            // Ranges that the configuration sets need no reservation.
+            // STATUS claims no host subnets (`claim` is false). Keep its `check`: if the network is created next
+            // (`Request::Define`), the agent uses the `check` to claim host subnets, so the first ADD need not wait.
+            // Host subnets that the configuration sets (`fixed_subnets`) are not claimed in advance.
             let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
             self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
 
@@ -145,9 +145,9 @@ impl Agent<'_> {
         admission
     }
 
-    /// Reserves address ranges (host subnets) for containers that were connected before the agent's first start, when
-    /// ADD had no agent to ask. Only networks with `ingress` are handled, because their routing mesh needs the
-    /// reservation. Returns whether any network needed one.
+    /// Claims host subnets for containers that were connected before the agent's first start, when ADD had no agent to
+    /// ask. Only networks with `ingress` are handled, because their routing mesh needs the claim. Returns whether any
+    /// network needed a claim.
     pub(super) fn claim_existing_ingress_networks(&mut self) -> bool {
         // Wait until the agent has read this host's containers from the kernel.
         if !self.cluster.is_published() {

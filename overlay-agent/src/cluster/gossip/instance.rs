@@ -21,13 +21,12 @@ use crate::transport::Port;
 /// How often the agent gossips about the cluster's membership, each time with three other hosts. These exchanges carry
 /// the heartbeats.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the gossip instance of a network exchanges its state. Changes are sent at once, so this only repairs lost
-/// messages.
+/// How often a network's instance exchanges its state. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the gossip library keeps deleted entries and dead nodes (agent processes that send no heartbeats).
 ///
-/// The period must be short: each restart of an agent leaves a dead node, messages list a dead node for half of the
-/// period, and the list must fit into one message. If a host returns after the period, its whole state is sent again.
+/// The period must be short: the list of all nodes must fit into one gossip message, and each agent restart leaves a
+/// dead node in that list for half of the period. If a host returns after the period, its whole state is sent again.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The gossip key that a host writes at the end of each update, as a commit marker. A receiver has only part of an
 /// update if this key is missing, or if another key has a newer version.
@@ -51,6 +50,7 @@ pub(in crate::cluster) enum Written {
 /// One key-value store that is replicated by gossip. Dropping the value stops the gossip.
 pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
+    /// The UDP socket that all instances share.
     port: Port,
     /// The instance's id in datagrams: 0 for the cluster's membership, or a network's VNI.
     number: u32,

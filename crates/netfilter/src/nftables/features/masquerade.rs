@@ -63,8 +63,8 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain for a subnet that iptables masquerades instead of nftables. The chain comes with a set element, which
-/// makes [`forward_filter`] drop the subnet's invalid packets and clamp its MSS.
+/// An empty chain for a subnet that iptables masquerades instead of nftables. It exists only for the set element that
+/// comes with it, which makes [`forward_filter`] drop the subnet's invalid packets and clamp its MSS.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,
@@ -113,6 +113,8 @@ pub(crate) fn filter_element(chain: &SharedChain) -> Option<Element> {
 }
 
 /// Returns the range element that covers all addresses of a subnet on an interface.
+///
+/// `device` may be a wildcard like `veth*`, so the range also spans the first to the last matching interface name.
 fn range(set: &'static Set, device: &str, subnet: IpNet) -> Element {
     Element {
         end: Some(Key::default().last_ifname(device).address(subnet.broadcast()).done()),
