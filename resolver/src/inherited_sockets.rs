@@ -65,7 +65,7 @@ impl InheritedSockets {
     }
 
     /// Returns the inode of the calling thread's network namespace. Returns `None` if no inherited socket is left,
-    /// which saves each ADD a stat(2).
+    /// which saves a stat(2) whenever the resolver binds a socket for a new container.
     fn current_netns(&self) -> Option<u64> {
         if self.udp.is_empty() && self.tcp.is_empty() {
             return None;

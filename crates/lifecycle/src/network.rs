@@ -3,6 +3,9 @@
 //!
 //! Shared firewall rules are deleted with the last endpoint. Links are deleted with the last endpoint, too, or when GC
 //! finds no valid attachment, as the network's [`LinkLifetime`] says.
+//!
+//! A network has three link groups (`IFLA_GROUP`): `network_group` for its endpoints, `leaving_group` for the endpoints
+//! that a DEL is removing, and `shared_group` for links such as its bridge.
 
 use cni::Error;
 use model::{
@@ -127,7 +130,7 @@ pub(crate) fn delete_unused_links(
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
     let links = kernel.links(Netns::Host, 0)?;
     let is_created = created_for(name);
-    let is_named = |link: &Link| {
+    let is_configured_parent = |link: &Link| {
         resources.iter().any(|resource| match resource {
             SharedResource::Parent { created_as: Some(spec), .. } => spec.name == link.name,
             _ => false,
@@ -140,7 +143,7 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     // the dummy. That is harmless, because `delete_links` ignores missing links.
     let created: Vec<&Link> = non_vlans.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
-    for vlan in vlans.into_iter().filter(|link| is_created(link) || is_named(link)) {
+    for vlan in vlans.into_iter().filter(|link| is_created(link) || is_configured_parent(link)) {
         failures.add(parent::delete_unused(kernel, vlan));
     }
     failures.into_result()

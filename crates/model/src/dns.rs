@@ -30,7 +30,7 @@ pub struct DnsEntry {
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.
     pub internal: bool,
-    /// Whether the container runtime has its own DNS server at 127.0.0.11, as Docker does.
+    /// `runtimeConfig.gatewayOnly`: whether the container runtime has its own DNS server at 127.0.0.11, as Docker does.
     ///
     /// The runtime's server forwards queries to a gateway address in `servers`, or to 169.254.53.53. Both lead to cnm's
     /// DNS server; 169.254.53.53 is redirected to it inside the container.
@@ -49,7 +49,9 @@ pub fn is_domain_name(text: &str) -> bool {
 
 /// The DNS server of the host's container networks.
 pub trait DnsServer {
-    /// Passes the kernel's unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if it is available.
+    /// Passes the unique id of the sandbox's network namespace (`SO_NETNS_COOKIE`), if it is available.
+    ///
+    /// The server needs the id to tell the namespace from a deleted namespace that had the same inode.
     /// [`Kernel::dns_server`](crate::Kernel::dns_server) calls this method before it returns the server.
     fn set_netns_cookie(&mut self, _cookie: Option<u64>) {}
 

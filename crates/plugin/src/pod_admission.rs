@@ -49,7 +49,7 @@ impl NewPod {
         let pod = Self { namespace: namespace.to_owned(), link: owner.host_link() };
 
         // A namespace may get its first policy during this ADD. The daemon then writes the namespace's marker file, and
-        // afterwards reads the pods' files. So write the pod's file before looking for the marker: either ADD sees the
+        // afterwards reads the records. So write the pod's record before looking for the marker: either ADD sees the
         // marker and waits, or the daemon sees the pod.
         let path = record_path(&pod.link);
         let record = format!("{namespace}/{name}/{uid}");
@@ -93,8 +93,8 @@ impl NewPod {
     }
 }
 
-/// Deletes a pod's file in `/run/cnm`, and notifies `cnm-kubernetes`, which then deletes the pod's firewall rules. Call
-/// this after the pod's interface is deleted.
+/// Deletes a pod's record, and notifies `cnm-kubernetes`, which then deletes the pod's firewall rules. Call this after
+/// the pod's interface is deleted.
 pub(crate) fn forget(owner: &Owner) -> Result<(), Error> {
     if owner.network == NETWORK {
         let link = owner.host_link();
@@ -116,8 +116,7 @@ fn ask(request: &str) -> io::Result<String> {
 }
 
 fn notify(link: &str) {
-    // Ignore errors: `cnm-kubernetes` also finds the change by reading the pods' files in `/run/cnm` when it starts,
-    // and every few seconds.
+    // Ignore errors: `cnm-kubernetes` also reads all records when it starts, and every few seconds.
     let _ =
         UnixStream::connect(SOCKET).and_then(|mut stream| stream.write_all(format!("{REFRESH} {link}\n").as_bytes()));
 }

@@ -1,4 +1,4 @@
-//! The fields of a Kubernetes Node object that cnm uses, including cnm's own annotation.
+//! The fields and annotations of a Kubernetes Node object that cnm uses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,8 +33,8 @@ impl fmt::Display for Mode {
     }
 }
 
-/// The content of cnm's Node annotation, from which the other nodes learn how to reach the node. Older versions of cnm
-/// parse it too, so never remove or rename a field.
+/// The content of the annotation `cnm.dev/pod-network`, in which cnm tells the other nodes how to reach a node. Older
+/// versions of cnm parse it too, so never remove or rename a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertisement {
@@ -78,7 +78,7 @@ pub struct Node {
     pub tunnel_address: Option<String>,
     /// The subnets of the node's pods: `spec.podCIDRs`.
     pub pod_cidrs: Vec<IpNet>,
-    /// The content of cnm's annotation on the Node object. `None` if cnm has never run on the node.
+    /// The content of the annotation `cnm.dev/pod-network`. `None` if cnm has never run on the node.
     pub advertisement: Option<Advertisement>,
     /// Whether the node's condition `Ready` is true.
     pub is_ready: bool,

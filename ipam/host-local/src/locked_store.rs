@@ -65,8 +65,8 @@ impl<F: FileSystem> Store<F> {
                 || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
                     *is_unchanged || (modified > now && !index.find(id).is_empty())
                 });
-            // Keep a reservation file without an interface name, however old it is. What looks like a container id may
-            // be a word that an administrator wrote to block the address.
+            // Keep an old file without an interface name: what looks like a container id may be a word that an
+            // administrator wrote to block the address. `release_old_reservations` deletes the file in a full range.
             !is_earlier || !reservation.has_interface()
         })
     }
@@ -207,8 +207,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Tries to free addresses in an exhausted range: reads all reservation files, and deletes the reservations from
     /// before the last boot.
     ///
-    /// Skips this scan and returns `false` if the previous scan was less than a minute ago and left no such
-    /// reservation.
+    /// Skips this scan and returns `false` if the previous scan was less than a minute ago and left no reservation from
+    /// before the boot.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
         let boot = self.store.boot.oldest_file_time();
         if self.index.oldest >= boot && wall_clock().abs_diff(self.index.built) < REREAD_INTERVAL {

@@ -33,8 +33,8 @@ impl AttachedContainer {
         }
 
         let on_host = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
-        // If prevResult lists no host interface, as for a macvlan, do not look one up by route. The container's traffic
-        // bypasses the host, even if the host has a route to the container.
+        // If prevResult lists no host interface, as for a macvlan, the container's traffic bypasses the host. Skip
+        // `host_device` then, because it would fall back to the interface of the host's route to the container.
         let mut device = match on_host {
             Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,

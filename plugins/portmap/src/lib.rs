@@ -34,9 +34,9 @@ Keys:
                         publish the ports only for packets that match these conditions, in the syntax of nft or iptables
   markMasqBit           iptables only: bit of the packet mark for packets to masquerade, 13 by default
   externalSetMarkChain  iptables only: your own chain that sets this mark
-  ingress               true: all hosts of the overlay publish the ports, and connections are load-balanced over all that have
-                        them. The entry of vxlan-overlay needs this key, too
-If another container has a port already, this one gets it when that container is deleted.";
+  ingress               true: all hosts of the overlay publish the ports, and balance connections over the containers
+                        that publish the same port. The entry of vxlan-overlay needs this key, too
+If two containers ask for the same host port, the second gets the port when the first is deleted.";
     const KEYS: &'static [&'static str] = &[
         "backend",
         "snat",

@@ -23,8 +23,8 @@ use crate::peers::{Peers, is_set};
 pub(crate) struct Underlay {
     /// Source address of the VXLAN packets.
     pub(crate) local: IpAddr,
-    /// The primary name of the interface that the configuration key `underlay` selects, even if the key has an
-    /// `altname`.
+    /// The primary name of the interface that the configuration key `underlay` selects, even if the key's value is an
+    /// alternative name (`altname`).
     pub(crate) named_device: Option<String>,
     /// The interface that has the address `local`. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,

@@ -24,12 +24,14 @@ impl Namespace {
 
     /// Reads the sandbox that `kernel` has opened. `path` is that sandbox's path.
     pub(super) fn of(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
+        // The bridge index 0 selects all links.
         let links = kernel.links(Netns::Sandbox, 0)?;
         let addresses = kernel.all_addresses(Netns::Sandbox)?;
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Returns an endpoint that is located in this namespace and is in use.
+    /// Returns the state of a container's interface, `link`, in this namespace. The container's addresses count as in
+    /// use, so that `cnm prune` does not release them.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,

@@ -36,7 +36,7 @@ pub enum Cleanup {
     Dns,
     /// The sandbox's policy routing rules that match the link's addresses as source.
     SourceRouting,
-    /// The sandbox's NAT rules that accept connections from an overlay's routing mesh.
+    /// The sandbox's NAT rules that accept connections to *ingress* ports, which all hosts of an overlay publish.
     IngressTarget,
     /// The membership of the container's link in the VRF with this name.
     VrfPort(String),

@@ -114,6 +114,7 @@ impl FamilyForwarding<'_> {
         // `ingressPolicy`. The caller reports the error afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
         let mut accepts_published = self.forwarding.accepts_published.or(settings.accepts_published);
+        // The host's firewall settings can forbid cnm to add its own rules to the table `filter`.
         if iptables_inbound::is_forbidden(self.family)? {
             accepts_published = Some(false);
         }
@@ -152,19 +153,19 @@ impl FamilyForwarding<'_> {
         // A record also names the bridge, so that DEL can tell which `ingressPolicy` rules are still needed.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
-        let mut is_known = false;
+        let mut has_record = false;
         for address in self.addresses() {
             let record = RequiredRule::last(FILTER, OWNERS, &format!("-s {address} {bridge}{comment}"));
             if tables.rules(FILTER, OWNERS, &|rule| *rule == record.rule)?.is_empty() {
                 rules.push(record);
             } else {
-                is_known = true;
+                has_record = true;
             }
         }
 
         // Only an attachment that `CNM-FORWARD` already lists can have rules from an older cnm. A new attachment skips
         // the slow search for such rules.
-        let outdated = if is_known { OutdatedRules::Search } else { OutdatedRules::Skip };
+        let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
         let mut changes = self.correct_inbound(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
         // Move the deletions to the end, because they would shift the positions of the new rules.
@@ -215,11 +216,11 @@ fn delete(
 
     // cnm does not know on which bridge the reference plugin's attachments are, because CNM-FORWARD does not list them.
     // They could need any bridge's `ingressPolicy` rules, so keep all these rules while such an attachment exists.
-    let has_unknown = remaining_rules.iter().any(|listed| {
+    let has_unrecorded_attachment = remaining_rules.iter().any(|listed| {
         let address = listed.rule.source.as_ref().or(listed.rule.destination.as_ref());
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
     });
-    if !has_unknown {
+    if !has_unrecorded_attachment {
         to_delete.extend(unused_policies(tables, known, &removed, &kept)?);
     }
 
@@ -311,7 +312,7 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 
 /// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
 ///
-/// `known` has the container's addresses, by which alone the reference plugin's rules can be found. So these rules are
+/// `known` describes the attachments to delete. The reference plugin's rules can be found only by address, so they are
 /// ignored in an address family for which `known` has no address.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
@@ -324,9 +325,9 @@ pub(crate) fn find(
     let Some(nft) = nft else { return Ok(with_rules(in_nft, FILTER)) };
     for family in Family::BOTH {
         let at = family as usize;
-        let is_known =
+        let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
-        if !in_nft[at] && exists(2 + at) && is_known {
+        if !in_nft[at] && exists(2 + at) && has_address {
             let rules = nft.rules(nft_table(family, FILTER), CNI_FORWARD)?;
             in_nft[at] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
         }

@@ -5,8 +5,8 @@
 //! overlay's *registration*: its element in the set [`OVERLAYS`]. If the hash in that element's comment matches, ADD
 //! assumes that the sets have all senders.
 //!
-//! If a control plane finds the hosts ([`VxlanSenders::Dynamic`]), ADD creates the chain, and `overlay-agent` keeps the
-//! list of hosts ([`set_hosts`]).
+//! Each overlay has a chain that looks up packets in its sets. If a control plane finds the hosts
+//! ([`VxlanSenders::Dynamic`]), ADD creates this chain, and `overlay-agent` fills the sets of hosts ([`set_hosts`]).
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -31,6 +31,8 @@ struct RequiredOverlay {
 
 impl RequiredOverlay {
     fn new(network: &str, overlay: Overlay, from: &VxlanSenders) -> Self {
+        // On an interface in `devices`, every sender is accepted. On an interface in `underlays6`, IPv6 packets from
+        // the overlay's hosts skip the reverse path check, which is slow for IPv6.
         let Senders { devices, underlays6, .. } = Senders::of(overlay);
         let interface = |set, name: &String| Element::new(set, Key::default().ifname(name));
         let mut senders = match from {

@@ -64,10 +64,10 @@ impl<'a> GatewayOrder<'a> {
         let routes = kernel.default_routes(Netns::Sandbox)?;
         let routes: Vec<_> = routes.iter().filter_map(|route| Some((route, *links.get(&route.link)?))).collect();
 
-        for (route, (wanted, priority)) in &routes {
-            for (other_route, (other, other_priority)) in &routes {
-                let is_before = other_route.family == route.family && other_route.priority <= route.priority;
-                if is_before && other_priority < priority && [*wanted, *other].contains(&self.attachments[0].0) {
+        for (route, (wanted, gw_priority)) in &routes {
+            for (other_route, (other, other_gw_priority)) in &routes {
+                let other_wins = other_route.family == route.family && other_route.priority <= route.priority;
+                if other_wins && other_gw_priority < gw_priority && [*wanted, *other].contains(&self.attachments[0].0) {
                     let wanted = &wanted.network;
                     let other = &other.network;
                     let msg = format!(
@@ -85,10 +85,10 @@ impl<'a> GatewayOrder<'a> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;
         // An interface that no CNI network has created gets the default gateway priority, 0.
-        let priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
+        let gw_priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
         for family in Family::BOTH {
             let mut routes = default_routes(&mut kernel, family)?;
-            routes.sort_by_key(|route| (Reverse(priority_of(route.link)), route.priority));
+            routes.sort_by_key(|route| (Reverse(gw_priority_of(route.link)), route.priority));
 
             let mut changes = Vec::new();
             for (route, metric) in

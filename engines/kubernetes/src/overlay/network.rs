@@ -36,7 +36,8 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
         overlay["mtu"] = mtu.into();
     }
 
-    // Without `disableGC`, CRI-O with Multus would disconnect running pods.
+    // If the node runs Multus, CRI-O counts all pods as members of Multus's network. Without `disableGC`, a starting
+    // CRI-O would call GC on this network with an empty list of pods to keep, and so disconnect the running pods.
     Ok(json!({
         "cniVersion": "1.0.0",
         "disableGC": true,

@@ -39,7 +39,7 @@ pub(in crate::agent) struct KernelState {
     pub(in crate::agent) drops_vxlan: bool,
     /// The size of the largest packets that a switch passes to and from this host, if that is less than its MTU.
     pub(in crate::agent) path_mtu: Option<usize>,
-    /// The receive queues of the raw UDP sockets, with which the agent receives port tests.
+    /// The queues of the raw UDP sockets on which the agent receives other hosts' tests of its VXLAN port.
     pub(super) listeners: Vec<Weak<Inbox>>,
     overlays: BTreeMap<Vni, Overlay>,
     /// The interface index of the most recently created link.

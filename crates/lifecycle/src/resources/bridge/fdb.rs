@@ -13,7 +13,7 @@ use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
 /// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `exact`,
-/// also deletes the entries that flood frames to a host that is not listed.
+/// also deletes the flood entries that are not in `entries`.
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
     if exact && !session.has_created(link) {
