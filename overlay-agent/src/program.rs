@@ -63,8 +63,7 @@ pub async fn main() -> ExitCode {
     if arguments.new_key {
         return print_new_key();
     }
-    // Hide the warnings of the gossip library chitchat. It warns about normal events, such as resending the whole state
-    // when a host returns after a long time.
+    // Hide the warnings of the gossip library chitchat: they report normal events, like a full resync of a host.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "info,chitchat=error".into());
     let format = tracing_subscriber::fmt().with_ansi(false).without_time().with_target(false).with_level(false);
     format.with_env_filter(filter).with_writer(Log(Level::Info)).init();
@@ -145,6 +144,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {
         let config = Config::read(&arguments.config)?;
+        // `Config::read` fails for every invalid setting except malformed seeds, which it logs and lists in `mistakes`.
         ensure!(config.mistakes.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
         info!("{} is valid", arguments.config.display());
         return Ok(());

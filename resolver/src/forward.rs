@@ -34,13 +34,13 @@ pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 /// How an upstream server has responded to earlier queries.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    /// When the server became unresponsive: the time of the first query after its last response. `None` if no query was
-    /// sent after that response.
+    /// The time of the first query after the server's last response. The server counts as unresponsive since then.
+    /// `None` if no query was sent after that response.
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the upstream server has ever responded. Until a server has responded to a query from a container's
-    /// network namespace, the resolver may also query it from the host's namespace.
+    /// Whether the server has ever responded. The resolver can send queries from a container's network namespace, which
+    /// may not reach the server. Until the first response there, it may also query from the host's namespace.
     pub(crate) is_reachable: Cell<bool>,
 }
 

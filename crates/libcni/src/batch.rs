@@ -17,8 +17,8 @@ use crate::published_ports::CurrentNetworks;
 /// The running plugin processes and the cached lookups that the plugin calls of one command share.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// The networks' current configurations, from which CHECK and REPAIR take the key `acceptPublishedPorts`. All other
-    /// keys come from the configuration that was saved at ADD.
+    /// The networks' current configurations. CHECK and cnm's own verb REPAIR take `acceptPublishedPorts` from them,
+    /// because that key may change while containers run. All other keys come from the configuration saved at ADD.
     pub(crate) networks: CurrentNetworks,
     /// The configuration keys that each plugin binary supports. `None` if the binary does not list its keys.
     pub(crate) keys: HashMap<PathBuf, Option<Vec<String>>>,
@@ -66,6 +66,7 @@ fn start(program: &Path) -> Option<Coprocess> {
     }
 
     let call = Call { arguments: &[BATCH_ARGUMENT], ..Call::new(program) };
+    // Test the argument in a run without requests: a plugin that supports it exits successfully.
     let probe = system::process::run(&call).ok()?;
     if !probe.status.success() {
         return None;

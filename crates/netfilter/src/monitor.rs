@@ -30,7 +30,7 @@ pub enum FirewallDamage {
     Possible,
     /// Some of cnm's rules or set elements were deleted.
     RulesDeleted,
-    /// One of cnm's tables was deleted, including the administrator's rules in it.
+    /// A table named `cnm` was deleted, including any rules that the administrator had added to it.
     TableDeleted,
 }
 
@@ -148,8 +148,8 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
         _ if is_own || table == "nat" => None,
-        // A rule that drops every packet was added or deleted. cnm uses such rules to recognise a VPN's kill switch, a
-        // table to which it must not add accept rules. So the table must be examined again.
+        // A rule that drops every packet was added or deleted. Such a rule can mean that its table is a VPN's kill
+        // switch, to which cnm must not add accept rules. So the table must be examined again.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),
         Event::ChainDeleted | Event::FilterChanged(_) => Some(FirewallDamage::Possible),
         _ => None,

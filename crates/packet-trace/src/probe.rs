@@ -35,8 +35,8 @@ const VXLAN_INNER_PACKET: u32 = 8 + 8 + 14;
 /// The first byte of the flags in a recursive DNS query, and in its response.
 const DNS_QUERY: u8 = 0x01;
 const DNS_RESPONSE: u8 = 0x81;
-/// The base of a TCP test packet's window size. The window's lower bits carry `Probe::number`, which tells successive
-/// test packets apart.
+/// The base of a TCP probe's window size. The window's lower bits carry `Probe::number`, which tells successive
+/// probes apart.
 const FIRST_WINDOW: u16 = 32768;
 
 /// The protocol of a probe.
@@ -59,15 +59,16 @@ impl fmt::Display for Protocol {
 /// The role of a traced packet in the probe's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
+    /// The probe itself.
     Request,
     Reply,
     /// An ICMP error about the request.
     Error,
-    /// A TCP reset or an ICMP error that rejects the server's reply to the test packet.
+    /// A TCP reset or an ICMP error that rejects the server's reply to the probe.
     Abort,
 }
 
-/// A byte pattern that identifies one kind of traced packet, such as the test packet or its reply.
+/// A byte pattern that identifies one kind of traced packet, such as the probe or its reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Signature {
     pub(crate) role: Role,
@@ -84,9 +85,10 @@ pub(crate) struct Probe {
     pub(crate) destination: SocketAddr,
     /// The random value by which the trace recognises this packet and its reply, even after NAT.
     pub(crate) id: u32,
-    /// A serial number that distinguishes TCP and UDP test packets with the same `id`.
+    /// A serial number for TCP and UDP probes. A series of probes can share one `id`, so that the same nftables rules
+    /// match them all. This number tells them apart.
     ///
-    /// A UDP test packet is a DNS query, and stores this number in the header field ARCOUNT. The query has no
+    /// A UDP probe is a DNS query, and stores this number in the header field ARCOUNT. The query has no
     /// additional records, so it is valid DNS only if the number is 0.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
@@ -143,13 +145,13 @@ impl Probe {
         Some(Connection { protocol, source: self.source, destination: self.destination })
     }
 
-    /// Whether the `headers` of a traced packet contain this test packet's serial number (`number`).
+    /// Whether the `headers` of a traced packet contain this probe's serial number (`number`).
     pub(crate) fn has_number_of(&self, headers: &Headers) -> bool {
         let offset = if self.protocol == Protocol::Tcp { TCP_WINDOW } else { DNS_ADDITIONAL_COUNT };
         headers.transport[offset..offset + 2] == self.encoded_number()
     }
 
-    /// Returns the byte patterns that identify this test packet, and every packet that it can cause: replies, ICMP
+    /// Returns the byte patterns that identify this probe, and every packet that it can cause: replies, ICMP
     /// errors, TCP resets and enclosing VXLAN packets.
     pub(crate) fn signatures(&self) -> Vec<Signature> {
         let id = self.id.to_be_bytes().to_vec();
@@ -163,8 +165,8 @@ impl Probe {
                 pattern(self.icmp(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
             }
         };
-        // For UDP and ICMP, the reply's pattern also matches the request. So `signatures` must list the request's
-        // pattern before this one.
+        // For UDP and ICMP, the reply's pattern also matches the request. The first matching pattern decides a packet's
+        // role, so `signatures` must list the request's pattern before this one.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
             Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id())]),
@@ -174,8 +176,8 @@ impl Probe {
         let plain = |role, pattern| Signature { role, is_tunnelled: false, pattern };
         let mut signatures = Vec::new();
         if self.protocol == Protocol::Udp {
-            // A UDP probe is a DNS query, and only a DNS server copies its id into the reply. Recognise the replies of
-            // other servers by their destination: the probe's source address and port.
+            // A UDP probe is a DNS query, and only a DNS server repeats the probe's id in the reply. Recognise the
+            // replies of other servers by their destination: the probe's source address and port.
             let to_port = pattern(UDP, [(DESTINATION_PORT, self.source.port().to_be_bytes().to_vec())]);
             signatures.push(plain(Role::Reply, Pattern { destination: Some(self.source.ip()), ..to_port }));
         }
@@ -242,7 +244,7 @@ impl Probe {
         number.to_be_bytes()
     }
 
-    /// Returns the message id of the test packet's DNS query. A DNS server that forwards the query chooses a new id, so
+    /// Returns the message id of the probe's DNS query. A DNS server that forwards the query chooses a new id, so
     /// the trace does not follow the forwarded query.
     fn dns_id(&self) -> Vec<u8> {
         self.id.to_be_bytes()[..2].to_vec()

@@ -41,9 +41,9 @@ impl Liveness {
         for member in members.others().filter(|member| members.heartbeat_age(member) >= PING_AFTER) {
             let host = member.address;
             if self.pinged.insert(host) {
-                // If the underlay address does not answer, also ping the host's WireGuard address and its gateways in
-                // the overlays. The underlay address may have changed or be behind NAT, and a firewall may pass only
-                // the UDP ports.
+                // The host's underlay address may have changed, or be behind NAT or a firewall that drops ICMP. So if
+                // that address does not answer, also ping through the tunnels, where the pings travel as UDP: to the
+                // host's WireGuard address, and to its gateway addresses in the overlays.
                 let tunnel = members.tunnel_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
@@ -73,8 +73,8 @@ impl Probe {
     /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
     /// key. If so, logs the reason.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {
-        // A ping reply alone does not keep a host in the cluster. A key rotation must lock out a stolen machine,
-        // although that machine still answers pings.
+        // A ping reply alone does not keep a host in the cluster. Replacing the cluster key, which encrypts the gossip,
+        // must lock out a stolen machine, although that machine still answers pings.
         let is_running = self.has_answered && members.may_have_key(self.host);
         let is_down = !is_running && members.others().any(|host| host.address == self.host && !members.is_alive(host));
         if is_down {

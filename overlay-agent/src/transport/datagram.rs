@@ -11,8 +11,7 @@ pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
 pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
 /// The oldest datagram version that this agent can read and write. The first datagram to a host uses this version.
 pub(super) const OLDEST_VERSION: u8 = 1;
-/// The newest version of the datagrams that this program can read and write. Two processes use the newest version that
-/// both know (see `Hello`).
+/// The newest datagram version that this agent can read and write. Two agents use the newest version that both know.
 pub(super) const NEWEST_VERSION: u8 = 1;
 /// The lengths of the nonce and of the authentication tag, in bytes.
 const NONCE: usize = 24;

@@ -23,7 +23,8 @@ pub(crate) enum Rejection {
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// The message lists too many new agent processes. The list of all known processes must fit into one message.
+    /// Gossip messages list the agent processes that their sender knows. This message adds so many processes that this
+    /// agent's own list would not fit into one message.
     TooManyProcesses,
 }
 
@@ -36,7 +37,7 @@ pub(crate) struct Statistics {
     pub(crate) received: u64,
     /// Number of refused datagrams, by reason.
     pub(crate) rejected: BTreeMap<Rejection, u64>,
-    /// When a datagram of each sender was last refused, and why. Only the first thousand senders are listed.
+    /// The time of the last refused datagram, by sender and reason. Only the first `MAX_SENDERS` pairs are listed.
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
     /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,

@@ -3,8 +3,8 @@
 //!
 //! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
 //! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! (`lease`). Their parameter `owner` names the network, the container and the interface, whereas the configuration key
+//! `owner` is a user id. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -84,7 +84,7 @@ interface becomes its port), selinuxContext, ipam, dns";
         let link = &owner.ifname;
         let interface = Interface { name: link.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![interface], dns: self.dns.clone(), ..lease };
-        let endpoint = if self.ipam.is_some() {
+        let resources = if self.ipam.is_some() {
             // All addresses belong to the tap, which has the index 0 in `result.interfaces`.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
             // Describe the addresses and routes, and let the kernel announce the addresses to the tap's neighbours.
@@ -92,6 +92,6 @@ interface becomes its port), selinuxContext, ipam, dns";
         } else {
             vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }]
         };
-        Ok(Join { endpoint, result, ..Join::default() })
+        Ok(Join { endpoint: resources, result, ..Join::default() })
     }
 }

@@ -34,8 +34,8 @@ pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str)
     let Link { name, group, up, alias, .. } = link;
     let alias = HostSettings { name, group, up, alias }.to_alias(owner);
     let index = || LinkName::Index(link.index);
-    let marks = [Change::Alias(index(), alias), Change::Group(index(), network_group(&owner.network))];
-    let moved = apply_in_order(kernel, marks);
+    let changes = [Change::Alias(index(), alias), Change::Group(index(), network_group(&owner.network))];
+    let moved = apply_in_order(kernel, changes);
     let moved = moved.and_then(|()| kernel.move_link(Netns::Host, link.index, &owner.ifname));
     moved.map_err(|cause| after_cleanup(cause.into(), give_back_locked(kernel, owner)))
 }
@@ -98,7 +98,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
             }
         }
     }
-    restore_marked_links(kernel, &|other| *other == tag)
+    restore_host_links(kernel, &|other| *other == tag)
 }
 
 /// Whether the reference plugin `host-device` seems to have moved the link. That plugin stores the link's original name
@@ -113,12 +113,12 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     let network = OwnerTag::network_hash(network);
     let valid: HashSet<OwnerTag> = valid.iter().map(Owner::tag).collect();
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    restore_marked_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
+    restore_host_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
 /// Restores the original settings of host links that still have cnm's alias from an attachment. `wanted` selects the
 /// attachments.
-fn restore_marked_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
+fn restore_host_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
     for link in kernel.links(Netns::Host, 0)? {
         if let Some(settings) = HostSettings::read(&link.alias)

@@ -5,7 +5,8 @@ use model::{ExistingLinks, Join, Link, Netns};
 
 use crate::session::Session;
 
-/// Completes the result with the MAC addresses and MTUs that the kernel has.
+/// Completes the network driver's result, `join.result`, with the MAC addresses and MTUs that the kernel has. `sandbox`
+/// is the path of the container's network namespace.
 pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> Result<AddResult, Error> {
     let mut result = join.result;
     for interface in &mut result.interfaces {
@@ -15,6 +16,8 @@ pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> 
         }
     }
 
+    // Some drivers create no link, and report existing links as the container's interfaces: the container's `lo`, or
+    // all host links for a container that shares the host's network namespace.
     match join.existing_links {
         Some(ExistingLinks::Loopback) => {
             let lo = session.link(Netns::Sandbox, "lo")?.unwrap_or_default();

@@ -54,7 +54,8 @@ pub(crate) fn find_in_other_netns(
     Ok(if unreadable { SearchResult::Unknown } else { SearchResult::NotFound })
 }
 
-/// Returns the id that the host's network namespace has for itself, if it has one.
+/// Returns the netns ID of the host's own namespace, if there is one. Each namespace has its own table of netns IDs,
+/// and the host's table can include the host itself.
 fn get_host_id(sockets: &mut Sockets) -> Result<Option<i32>, KernelError> {
     let host = sockets.open_host_netns()?;
     netns_id::get(sockets, host.as_raw_fd(), "look up the id of the host's namespace")
@@ -72,8 +73,8 @@ fn list(
 ) -> Result<Vec<OtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-        // Look up the host's own netns ID again: the kernel assigns it when it first lists a link whose parent is on
-        // the host.
+        // The dump names each parent's namespace by an ID from `ip netns list-id` on the host. If a parent is on the
+        // host, the kernel has just added the host's own namespace to that list. So look up `host_id` again.
         *host_id = get_host_id(sockets)?;
     }
 

@@ -14,6 +14,7 @@ use crate::nftables::ports;
 impl HostFirewall {
     /// Whether `table inet cnm` has published ports of an attachment.
     pub fn has_ports_in_nftables(&mut self, owner: &Owner) -> Result<bool, KernelError> {
+        // If an older cnm release has written the table, first convert it to the current layout.
         self.upgrade()?;
         self.nft()?.map_or(Ok(false), |nft| ports::exist(nft, &owner.tag()))
     }

@@ -241,8 +241,8 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with this 8-byte hash.
     ///
-    /// The element gets the writer mark: private user data that distinguishes it from an element that `nft -f` has
-    /// restored.
+    /// The element gets the writer mark: private user data that is lost when a ruleset is saved and restored with
+    /// `nft -f`. A missing mark thus tells cnm that the chain may date from an older configuration of the network.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
         let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());

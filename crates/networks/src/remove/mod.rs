@@ -124,8 +124,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
-    // cnm sets up an `ingress` overlay by briefly connecting an empty sandbox. A killed process may have left that
-    // sandbox connected.
+    // An overlay with `ingress` publishes ports even on hosts without containers. cnm creates its links there by
+    // briefly connecting an empty network namespace (a sandbox), which a killed process may have left connected.
     ingress::remove_stale_sandbox(runtime, network)?;
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
@@ -157,8 +157,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // removal to the other hosts.
     if definitions::definition(network).is_some() {
         definitions::forget(runtime, name);
-        // podman may already have created a new overlay with the same name. `forget` works by name, so it has withdrawn
-        // that overlay from the cluster, too. Advertise the new overlay again.
+        // cnm learns of a `podman network rm` only afterwards, so podman may already have a new overlay with the same
+        // name. `forget` works by name, and has withdrawn the new overlay from the cluster, too. Advertise it again.
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }

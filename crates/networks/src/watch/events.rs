@@ -79,10 +79,10 @@ impl Suspicion {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Records what an event may have broken. Returns the event's kind, or `None` if the event is ignored.
+    /// Records what an event may have broken. Returns a label for the event, like `nft changed the firewall`, or `None`
+    /// if the event is ignored.
     ///
-    /// The kind is a label like `nft changed the firewall`. If events with the same label keep turning out to be
-    /// harmless, the watcher reacts to them more slowly.
+    /// If events with the same label keep turning out to be harmless, the watcher reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (extent, cause) = match event {
             // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
@@ -132,6 +132,7 @@ impl Suspicion {
                 match damage {
                     FirewallDamage::Possible => (Extent::Sample, format!("{program} changed the firewall")),
                     FirewallDamage::RulesDeleted => (Extent::All, format!("{program} deleted firewall rules")),
+                    // The administrator may have added rules to cnm's table. A repair recreates only cnm's rules.
                     FirewallDamage::TableDeleted => (
                         Extent::All,
                         format!("{program} deleted the table cnm (rules of the administrator are not restored)"),
@@ -147,9 +148,9 @@ impl Suspicion {
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label for the event, so that the
     /// watcher can recognise repetitions.
     fn add_link(&mut self, link: Link) -> String {
-        // `kind` labels the event, so that the watcher can back off from harmless events that recur. Label cnm's links
-        // by name. Label other links by type, like `veth`, because programs like Docker give each link a new name.
-        let kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
+        // Label cnm's links by name. Label other links by type, like `veth`: programs like Docker give each link a new
+        // name, so a label with the name would never repeat.
+        let label = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
             Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
@@ -157,7 +158,7 @@ impl Suspicion {
         if !is_being_removed {
             self.links.push(link);
         }
-        kind
+        label
     }
 }
 

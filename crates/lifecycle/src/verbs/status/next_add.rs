@@ -28,6 +28,8 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
     for resource in network.resources.iter().chain(&join.network) {
         match resource {
             SharedResource::Link(spec) => link::check_available(session, &owner.network, network.lifetime, spec)?,
+            // ADD creates a missing parent link, like the VLAN link `eth0.10` for macvlans, from `spec`. That fails if,
+            // for example, VLAN 10 of `eth0` already exists under another name.
             SharedResource::Parent { netns: Netns::Host, name, created_as: Some(spec), .. } => {
                 if session.link(Netns::Host, name)?.is_none() {
                     link_errors::refuse_taken(session, spec)?;
@@ -66,10 +68,10 @@ pub(super) fn check(session: &mut Session<'_>, sample: &SampleAdd<'_>, join: &Jo
         }
     }
 
-    let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
+    let mut wanted_rules = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
     // Use the interface names that netfilter matches, for example the primary name instead of an altname.
-    firewall::use_kernel_names(session, &mut intents)?;
-    firewall::refuse_conflicts(session.kernel, owner, &intents)
+    firewall::use_kernel_names(session, &mut wanted_rules)?;
+    firewall::refuse_conflicts(session.kernel, owner, &wanted_rules)
 }
 
 /// Fails if the kernel would refuse the endpoint's link on its bridge or parent, or the link's MTU is too small.
