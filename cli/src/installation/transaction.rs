@@ -74,7 +74,7 @@ impl Transaction {
 
         Err(error.with_details(match transaction.roll_back() {
             Ok(()) => "nothing was changed".to_owned(),
-            Err(second) => format!("undoing it failed, too: {second}; run the command again to complete it"),
+            Err(second) => format!("the rollback failed, too: {second}; run the command again to install all files"),
         }))
     }
 

@@ -8,10 +8,10 @@ pub const NETWORK: &str = "cluster-pods";
 /// The directory in which cnm keeps an empty file for each Kubernetes namespace that has a NetworkPolicy. The directory
 /// survives a reboot.
 pub const NAMESPACES: &str = "/var/lib/cni/cnm-policies";
-/// The directory in which ADD writes a file (a *record*) for each pod. The file is named after the pod's host-side
-/// veth, and contains the pod's `NAMESPACE/NAME/UID`.
+/// The directory in which ADD writes a file (a *record*) for each pod. A record contains the pod's
+/// `NAMESPACE/NAME/UID`.
 pub const RECORDS: &str = "/run/cnm";
-/// The beginning of the name of each pod's file in `/run/cnm`. The name of the pod's host-side veth follows.
+/// A record's file name is this prefix, followed by the name of the pod's host-side veth.
 pub const RECORD_PREFIX: &str = "pod-";
 /// The Unix socket at which `cnm-kubernetes` accepts the plugin's requests. A request is one line: a verb such as
 /// `prepare`, a space, and the name of the pod's host-side veth.
@@ -23,8 +23,10 @@ pub const PREPARE: &str = "prepare";
 /// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
 /// nftables sets, and deletes conntrack entries from their previous use.
 pub const ADMIT: &str = "admit";
-/// The request that the plugin sends after it has deleted a pod, or has connected a pod whose namespace has no
-/// NetworkPolicy. The plugin does not wait for the response.
+/// The request that tells `cnm-kubernetes` that the records have changed.
+///
+/// The plugin sends it after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy. The plugin
+/// does not wait for the response.
 pub const REFRESH: &str = "refresh";
 /// The response of `cnm-kubernetes` to a request that has succeeded. Any other line is the reason why the plugin must
 /// try again.

@@ -50,7 +50,7 @@ impl Netlink {
         let _ = socket.set_ext_ack(true);
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_netlink_get_strict_chk(true);
-        // Enlarge the receive buffer, because `net.core.rmem_default` may be small. Only root on the host may exceed
+        // Enlarge the receive queue, because `net.core.rmem_default` may be small. Only root on the host may exceed
         // `net.core.rmem_max` (`SO_RCVBUFFORCE`), so fall back to `SO_RCVBUF`.
         let _ =
             setsockopt(&socket, RcvBufForce, &SOCKET_BUFFER).or_else(|_| setsockopt(&socket, RcvBuf, &SOCKET_BUFFER));
@@ -114,7 +114,7 @@ impl Netlink {
     /// whether a datagram was queued.
     ///
     /// # Errors
-    /// `ENOBUFS` if the kernel has dropped messages because the buffer was full. The queued messages are then
+    /// `ENOBUFS` if the kernel has dropped messages because the receive queue was full. The queued messages are then
     /// discarded, too.
     pub fn receive_now(&mut self, mut each: impl FnMut(Message<'_>) -> bool) -> io::Result<bool> {
         const RECEIVE_FLAGS: libc::c_int = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
@@ -124,8 +124,8 @@ impl Netlink {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    // Drain the receive buffer: after an overflow, the kernel silently drops all new messages until the
-                    // buffer is empty.
+                    // Drain the receive queue: after an overflow, the kernel silently drops all new messages until the
+                    // queue is empty.
                     while self.socket.recv(&mut self.buffer, RECEIVE_FLAGS).is_ok() {
                         self.buffer.clear();
                     }

@@ -163,8 +163,9 @@ fn check_subnets_are_free(
 /// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
 ///
 /// `stated` has the settings from `docker network create`. `joined` has these settings plus the settings inherited from
-/// the existing overlay. An inherited restriction has no effect, because Docker's containers use Docker's own gateway
-/// and resolver. So the user must repeat the restriction in `docker network create`:
+/// the existing overlay. An inherited restriction has no effect, because Docker's containers reach other machines
+/// through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the restriction in
+/// `docker network create`:
 ///
 /// - `--internal` makes Docker enforce the restriction itself.
 /// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
@@ -262,7 +263,8 @@ fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>
 }
 
 fn remove(runtime: &Runtime, network: &DockerNetwork) -> Result<(), Error> {
-    // The first container's start saves the name at the latest, so a network without a name has only its file.
+    // The name is saved before the first container starts. So a network without a name has never had a container, and
+    // only its file must be deleted.
     if network.name.is_some() {
         remove_forgotten(runtime, &network.to_cni(&runtime.config_dir)?)?;
     }

@@ -1,7 +1,5 @@
-//! Finds the problems with other hosts that `cnm overlay` and the log report: wrong keys, NAT, unreachable seeds and
-//! conflicting subnets.
-//!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
+//! Finds problems with other hosts for `cnm overlay` and the log: wrong keys, NAT, conflicting subnets, and
+//! unreachable seeds (the configured hosts that the agent contacts first, to learn the others).
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -37,7 +35,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
-        // Wait until the heartbeats cannot be this host's own, relayed from before a change of its address.
+        // `host` may be this host at its previous address, which other hosts still gossip about for a while. So wait.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
@@ -45,6 +43,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
             problems.push(host_problem(&host.record.name, msg, advice));
         }
     }
+    // Each start of an agent adds to the gossip's list of agent processes, which must fit into one message.
     if statistics.senders_with(Rejection::TooManyProcesses).next().is_some() {
         let msg = "the cluster has too many hosts, or some agents are in a restart loop";
         let advice = "look for repeated restarts on each host with: journalctl -u overlay-agent";
@@ -72,7 +71,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
-        // NAT is harmless for a host that advertises its WireGuard address, also sends directly, or is only a seed.
+        // NAT is harmless if the host is reached through WireGuard, if some of its datagrams do arrive from the
+        // advertised address (`authenticated`), or if it is a seed without networks, and so without containers.
         if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
             continue;
         }

@@ -18,8 +18,8 @@ pub(crate) struct Tunnel {
     pub(crate) endpoint: SocketAddr,
     /// The fingerprints of the cluster keys that the host has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// The public address and port that this host sees for each host behind NAT. Only hosts listed in `seeds` advertise
-    /// this map. If every host did, the gossip state would grow quadratically.
+    /// The public address and port at which the advertising host sees each peer that is behind NAT. Only hosts listed
+    /// in `seeds` advertise this map. If every host did, the gossip state would grow quadratically.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The relay through which the host reaches peers that it cannot connect to directly.

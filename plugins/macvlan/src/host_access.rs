@@ -1,4 +1,4 @@
-//! Lets the host reach the containers of a macvlan network (the key `hostAccess`).
+//! Lets the host reach the containers (*endpoints*) of a macvlan network. The key `hostAccess` enables this.
 //!
 //! The kernel does not pass frames between a macvlan and its parent. So the host cannot reach the containers through
 //! the parent, and needs a macvlan of its own.

@@ -3,7 +3,8 @@
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
 //! their endpoint or network does not exist any more.
 //!
-//! A rule that looks stale may belong to a reference plugin instead of cnm. The argument `Untraceable` selects where
+//! cnm recognises the existing endpoints by the aliases that it gives their links. The reference plugins set no such
+//! alias, so a rule that they may have created can look stale without proof. The argument `Untraceable` selects where
 //! such rules are deleted: in all networks, or only in networks whose links cnm has created.
 
 use cni::Error;

@@ -54,7 +54,8 @@ fn apply(
     resources::ensure_all(&mut Session::new(kernel, &mut state), &owner.network, LinkLifetime::UntilGc, &network)?;
 
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
-        // Report the ifb device's real name, which differs for a container's second interface in the network.
+        // `bandwidth` shapes traffic on an ifb device, and has put the device's usual name into `result`. If this is
+        // the container's second interface in the network, the device has another name, so correct `result`.
         shaping::correct_result(kernel, &mut result, owner)?;
     }
     Ok(result)
@@ -135,7 +136,8 @@ pub fn check_chained<C: Chained>(
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
-    // Nomad kills a container whose CHECK fails. So it gets `Essentials`, which skips the network's shared objects.
+    // `Scope::Essentials` is for Nomad, which kills a container whose CHECK fails. Skip the network's shared objects
+    // then: Nomad passes the current configuration, which may have changed since ADD.
     if scope != Scope::Essentials {
         resources::check_all_shared(session, &adjustment.network)?;
     }

@@ -2,8 +2,8 @@
 //!
 //! An *intent* is a plugin's request, such as "masquerade this subnet". *Accept rules* are rules that cnm adds to other
 //! programs' firewalls, so that they forward the packets of containers. A *shared chain* has cnm's rules for one bridge
-//! or subnet, and its *owners* are the networks and endpoints that need the chain. A parameter `owner` is the
-//! attachment for which the plugin runs.
+//! or subnet, and its *owners* are the networks and endpoints that need the chain. The type `Owner` is narrower: it
+//! identifies the one endpoint (a container's interface in a network) for which the plugin runs.
 //!
 //! `install` (for ADD) and `compare` (for CHECK) are in the parent module. A repair calls `compare` and then `install`
 //! on the same `HostFirewall`, whose `has_…` fields pass the findings from one step to the next.
@@ -30,7 +30,10 @@ use crate::wire::{Nft, Reply, cache};
 /// calling thread is at the first use.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of the overlays whose VXLAN filter was seen intact, with `overlay-agent` as their control plane.
+    /// The names of `overlay-agent`'s overlays whose rules against unknown VXLAN senders were intact at an earlier call
+    /// of `restore_vxlan_filter`.
+    ///
+    /// If another program deletes these rules, that method may restore them.
     pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
@@ -51,7 +54,7 @@ pub struct HostFirewall {
     /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
     /// deleted containers.
     pub(crate) has_met_loaded_rules: bool,
-    /// Whether `install` has registered a network or endpoint as a new user of a chain. This can mean that the
+    /// Whether `install` has registered a network or endpoint as a new owner of a shared chain. This can mean that the
     /// network's configuration has changed, so `install` then searches for stale chains.
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the network's existing rules were created with another value of
@@ -136,8 +139,8 @@ impl HostFirewall {
         let Some(nft) = self.nft()? else { return Ok(()) };
         for table in upgrade::outdated_tables(&versions) {
             if table == INET {
-                // Upgrade cnm's accept rules in other programs' firewalls before `table`. Only an outdated `table`
-                // triggers this step, so the reverse order would lose the step if the process were killed.
+                // Upgrade cnm's accept rules in other programs' firewalls first. If `table` came first and the process
+                // were killed in between, later calls would see a current `table`, and never upgrade the accept rules.
                 //
                 // Ignore errors, which would otherwise fail every DEL. CHECK reports rules that stay outdated.
                 let _ = upgrade_accepts(nft);

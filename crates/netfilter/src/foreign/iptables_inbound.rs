@@ -155,7 +155,7 @@ impl Forward {
         Ok(correction)
     }
 
-    /// Decides whether cnm accepts new connections to a subnet. `existing` are the rules of its `CNM-IN-…` chain.
+    /// Decides whether a subnet's `CNM-IN-…` chain should accept new connections. `existing` are that chain's rules.
     fn opens_ports(
         &self,
         tables: &mut Tables<'_>,
@@ -167,8 +167,8 @@ impl Forward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // Keep using the subnet's chain from cnm 0.3.0. That chain accepts connections, but skips the ports that
-            // ufw restricts to certain sources. A new chain would open the restricted ports to everyone.
+            // cnm 0.3.0 has left a second chain for this subnet, which opens the published ports unless ufw restricts
+            // them to certain sources. Leave the current chain empty: it would open the restricted ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
             // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.

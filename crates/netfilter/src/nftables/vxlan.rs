@@ -168,8 +168,10 @@ impl Overlay {
     }
 }
 
-/// Returns the name of the program that finds an overlay's hosts. A hash of the name is stored in the
-/// comment of the overlay's element in the set [`OVERLAYS`].
+/// Returns the label of a control plane, the program that finds an overlay's hosts.
+///
+/// The overlay's element in the set [`OVERLAYS`] has a hash of this label in its comment. From that hash, later calls
+/// learn whether `overlay-agent` manages the overlay.
 pub(super) const fn mark_of(control_plane: ControlPlane) -> &'static str {
     match control_plane {
         ControlPlane::OverlayAgent => "overlay-agent",

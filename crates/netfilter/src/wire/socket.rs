@@ -33,8 +33,8 @@ const MAX_REQUESTS: usize = 32;
 const TRIES: usize = 60;
 /// How many attempts of a transaction ask the kernel to refuse it if the ruleset has changed since cnm read it.
 ///
-/// On a busy host, this check of the ruleset's generation may never pass, so later attempts omit it. The drawback is
-/// that a real conflict then fails slowly, after an RCU grace period.
+/// On a busy host, this check of the ruleset's generation may never pass, so later attempts omit it. A conflicting
+/// change then causes an error like `EEXIST`, which is slower than `ERESTART`: it takes an RCU grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
 const RACES: usize = 3;
@@ -147,7 +147,8 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // Give up: the transaction has failed on several retries, so a concurrent change is not the cause.
+                // Give up: the error persists over several retries, so a concurrent change is not the cause. The late
+                // attempts go on, because without the generation every conflicting change causes such an error.
                 Err(error) if races == RACES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
@@ -218,7 +219,7 @@ impl Nft {
             match netlink::acknowledgement(&message) {
                 Some(Ok(())) if index < batch.count() => acknowledged = true,
                 Some(Err(error))
-                    if index < batch.count() && refusal.as_ref().is_none_or(|(first, _)| index < *first) =>
+                    if index < batch.count() && refusal.as_ref().is_none_or(|(earliest, _)| index < *earliest) =>
                 {
                     refusal = Some((index, error));
                 }

@@ -29,11 +29,13 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
     Ok(has_status)
 }
 
-/// Calls STATUS of a network's plugins, and returns whether all of them were called. A plugin is skipped if it does not
-/// support STATUS, or if the user is not root.
+/// Calls STATUS of a network's plugins, and returns whether all of them were called.
+///
+/// STATUS needs root and CNI 1.1.0. In a network with a lower `cniVersion`, a plugin is skipped if the user is not
+/// root, or if `request_of_1_1_0` cannot raise the version.
 ///
 /// # Errors
-/// The error of the first plugin that is not ready.
+/// The error of the first plugin that is not ready. With `cniVersion` 1.1.0 or later, also if the user is not root.
 pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
     let runtime = &runtime.for_network(network);
     // Fail if a key that only cnm supports would go to another project's plugin, which would ignore the key.
@@ -72,7 +74,7 @@ pub(crate) fn request_of_1_1_0(
     let mut request = plugin.request(network);
     let is_own = runtime.is_own_plugin(&plugin.name);
     if is_own {
-        // This key makes cnm's plugin skip a third-party IPAM plugin.
+        // With this key, the plugin passes GC or STATUS on to its IPAM plugin only if that is one of cnm's, too.
         request[OWN_IPAM_ONLY] = true.into();
     }
     let version = network.known_version()?;

@@ -1,7 +1,7 @@
 //! Builds the `ipam` object of a new network from flags such as `--subnet`, `--ip-range` and `--ipam-opt`.
 //!
-//! An overlay's subnet is divided into host subnets: each host assigns addresses from its own range, and is the gateway
-//! of that range. The option `hostPrefix` sets their prefix length.
+//! An overlay's subnet is divided into host subnets, whose prefix length the option `hostPrefix` sets. Each host
+//! assigns addresses from its own host subnet, and is the gateway of that host subnet.
 
 use std::net::IpAddr;
 
@@ -145,7 +145,8 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
         let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
-        // If the host routes the containers' packets, the host is their gateway even without a configured `gateway`.
+        // `has_ports` (the driver can publish ports) means that the host routes the containers' packets. The host is
+        // then their gateway even without a configured `gateway`.
         if !is_listed && (gateway.is_some() || driver.has_ports()) {
             push(&mut ipam["routes"], json!({"dst": destination}));
         }
@@ -213,17 +214,17 @@ impl NewNetwork {
 }
 
 impl NewSubnet {
-    /// Returns `option`, the prefix length of each host's range in an overlay, if this subnet can be divided into such
-    /// ranges. Returns `None` if it cannot, or if the subnet has an `--ip-range`.
+    /// Returns `option`, the value of `hostPrefix`, if this subnet can be divided into host subnets with that prefix
+    /// length. Returns `None` if it cannot, or if the subnet has an `--ip-range`.
     fn host_prefix(&self, option: Option<u8>) -> Option<u8> {
-        // A host's range must be smaller than the subnet, and have at least four addresses.
+        // A host subnet must be smaller than the whole subnet, and have at least four addresses.
         let is_valid = |prefix: &u8| *prefix > self.subnet.prefix_len() && *prefix <= self.subnet.max_prefix_len() - 2;
         option.filter(|prefix| self.range.is_none() && is_valid(prefix))
     }
 
-    /// Returns the gateway that an overlay container with `address` would have: the first address of its host's range.
+    /// Returns the gateway that an overlay container with `address` would have: the first address of its host subnet.
     ///
-    /// That range is `--ip-range` if given. Otherwise its prefix length is `host_prefix`, or the default length.
+    /// The host subnet is `--ip-range` if given. Otherwise its prefix length is `host_prefix`, or the default length.
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),

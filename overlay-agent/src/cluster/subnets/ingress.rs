@@ -1,7 +1,7 @@
 //! Computes this host's range of ingress addresses.
 //!
-//! An ingress address is a virtual IP address that a host assigns to a remote container. The host DNATs load-balanced
-//! connections to that address, so that the replies return through the same host without SNAT.
+//! A host DNATs load-balanced connections to an *ingress address*: an alias, from its own range, of a remote container.
+//! Replies have the alias as their source, which tells the container's host where to return them. So no SNAT is needed.
 //!
 //! The ranges of two hosts must not overlap. Each host already has a unique host subnet (its part of the overlay's
 //! subnet), so the range is derived from that subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
@@ -38,7 +38,7 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | number << (32 - length)), length).ok()
 }
 
-/// Returns a subnet's network address without its host bits, truncated to 32 bits. 10.94.7.0/24 gives 0x0a5e07.
+/// Returns the bits of a subnet's prefix as a number, truncated to the last 32 bits. 10.94.7.0/24 gives 0x0a5e07.
 fn number(subnet: IpNet) -> u32 {
     let address = match subnet.network() {
         IpAddr::V4(address) => address.to_bits().into(),

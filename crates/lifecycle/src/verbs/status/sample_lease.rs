@@ -8,8 +8,8 @@ use model::interface::first_address;
 /// Returns an IPAM result with each configured subnet of `host-local` and its gateway. The result is empty for other
 /// IPAM plugins.
 ///
-/// The subnet's network address stands for the container's address. `ipam_conf` replaces the request's `ipam`. Invalid
-/// ranges are skipped: the IPAM plugin reports them.
+/// The subnet's network address stands for the container's address. Invalid ranges are skipped: the IPAM plugin reports
+/// them. `ipam_conf` is set if the driver passes its own `ipam` object to the IPAM plugin instead of the request's.
 pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
     let mut lease = AddResult::default();
     let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
@@ -17,6 +17,7 @@ pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) 
         return lease;
     }
 
+    // `host-local` accepts one range directly in `ipam`, and further ranges in `ipam.ranges`.
     lease.ips.extend(sample_address(&ipam));
     for set in &ipam.list("ranges").unwrap_or_default() {
         for ip in set.as_list().unwrap_or_default().iter().filter_map(sample_address) {

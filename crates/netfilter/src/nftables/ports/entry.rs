@@ -310,8 +310,9 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// address in that network. All other clients arrive through the first network that gives the container a default
 /// route. If that network is disconnected, the next one takes over.
 ///
-/// If a second container publishes the same port, it waits: it gets no DNAT element as long as an earlier container has
-/// the port at the same host address, or at all addresses.
+/// `entries` can contain conflicting containers, because ADD may accept a port that is in use
+/// (`Publication::may_wait`). The later container then waits: it gets no DNAT element as long as an earlier container
+/// has the port at the same host address, or at all addresses.
 pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
     let mut elements: Vec<Element> = Vec::with_capacity(entries.len() * 3);
     let mut add = |element: Element| {
@@ -322,8 +323,8 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
 
     let mut active: Vec<&Entry> = Vec::with_capacity(entries.len());
     for entry in entries {
-        let covers_address = |holder: &Entry| holder.host.is_none() || holder.host == entry.host;
-        let must_wait = active.iter().any(|holder| covers_address(holder) && holder.conflicts(entry));
+        let covers_address = |earlier: &Entry| earlier.host.is_none() || earlier.host == entry.host;
+        let must_wait = active.iter().any(|earlier| covers_address(earlier) && earlier.conflicts(entry));
         if !must_wait {
             active.push(entry);
         }
