@@ -72,8 +72,8 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
             eprint!("token: ");
             io::stdin().read_line(&mut text)
         } else {
-            // Accept UTF-16 input, too. A token has only ASCII characters, and UTF-16 pads each of them with a NUL
-            // byte, so dropping the NUL bytes decodes the token.
+            // A token file that was saved on Windows may be in UTF-16. A token has only ASCII characters, and UTF-16
+            // pads each of them with a NUL byte, so dropping the NUL bytes decodes the token.
             let mut bytes = Vec::new();
             let read = io::stdin().take(MAX_TOKEN_BYTES).read_to_end(&mut bytes);
             text = bytes.into_iter().filter(|byte| *byte != 0).map(char::from).collect();

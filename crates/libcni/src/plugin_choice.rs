@@ -57,9 +57,10 @@ impl Runtime {
     /// container's rules also delete them.
     pub(crate) fn for_detaching(&self, network: &NetworkConfig, attachment: &Attachment) -> Cow<'_, Self> {
         let runtime = self.for_network(network);
-        let driver = network.main_plugin();
-        let is_other_driver = runtime.path != self.path && runtime.find(driver).ok() != self.find(driver).ok();
-        if is_other_driver && has_foreign_link(&Locator::default(), attachment) {
+        let main_plugin = network.main_plugin();
+        let changes_main_plugin =
+            runtime.path != self.path && runtime.find(main_plugin).ok() != self.find(main_plugin).ok();
+        if changes_main_plugin && has_foreign_link(&Locator::default(), attachment) {
             return Cow::Borrowed(self);
         }
         runtime
@@ -68,31 +69,31 @@ impl Runtime {
     /// Returns `CNI_PATH` with cnm's plugin directory moved before the first directory that shadows a needed plugin.
     /// Returns `None` if the network does not need cnm's plugins, or if they are missing or not shadowed.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
-        let mut kinds: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
+        let mut names: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
         if network.main_plugin().kind() == PluginKind::Overlay {
-            kinds.insert(UNIQUE_PLUGIN);
+            names.insert(UNIQUE_PLUGIN);
         }
-        if kinds.is_empty() {
+        if names.is_empty() {
             return None;
         }
 
         let mut directories: Vec<&str> = self.path.split(':').filter(|directory| !directory.is_empty()).collect();
         let own_index = directories
             .iter()
-            .position(|directory| kinds.iter().all(|kind| self.is_own_program(&Path::new(directory).join(kind))))?;
+            .position(|directory| names.iter().all(|name| self.is_own_program(&Path::new(directory).join(name))))?;
 
         // Another project's IPAM plugin must not shadow cnm's either.
         if let Some(ipam) = network.ipam()
-            && let Some(kind) = ipam.name()
+            && let Some(name) = ipam.name()
         {
-            kinds.insert(kind);
+            names.insert(name);
         }
-        let hiding_index = directories[..own_index]
+        let shadowing_index = directories[..own_index]
             .iter()
-            .position(|directory| kinds.iter().any(|kind| Path::new(directory).join(kind).is_file()))?;
+            .position(|directory| names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
 
         let own_directory = directories.remove(own_index);
-        directories.insert(hiding_index, own_directory);
+        directories.insert(shadowing_index, own_directory);
         Some(directories.join(":"))
     }
 
@@ -129,9 +130,9 @@ impl Runtime {
         Err(Error::internal(ignored.join("; ")).with_details(advice))
     }
 
-    /// The first plugin of this type in `CNI_PATH`, if it is another project's plugin.
-    pub fn find_foreign_plugin(&self, kind: &str) -> Option<PathBuf> {
-        delegate::find(&self.path, kind).ok().filter(|program| !self.is_own_program(program))
+    /// The first plugin with this name in `CNI_PATH`, if it is another project's plugin.
+    pub fn find_foreign_plugin(&self, name: &str) -> Option<PathBuf> {
+        delegate::find(&self.path, name).ok().filter(|program| !self.is_own_program(program))
     }
 
     /// Whether a file is one of cnm's plugins.

@@ -80,7 +80,7 @@ pub fn repair(
     // `cnm repair --watch` (`HostOnly`) can race with DEL, and restore rules that DEL has just removed. cnm's main
     // plugins, like `bridge`, remove such rules at the end of DEL. Other projects' main plugins do not, so skip their
     // containers.
-    if mode == RepairMode::HostOnly && is_driver_replaced(runtime, &network) {
+    if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
         report.not_checked = Some("another project's plugin will disconnect it".into());
     }
     // If the container has renamed its interface, leave that interface alone, and check only the host's side. That
@@ -94,7 +94,8 @@ pub fn repair(
         return Ok(report);
     }
 
-    // `network` is the configuration from the time of ADD. Take `acceptPublishedPorts` from the current file instead:
+    // `acceptPublishedPorts` makes the plugin `firewall` add accept rules for published ports to firewalls like ufw.
+    // `network` has the value from the time of ADD. Take the value from the current configuration file instead:
     // the key applies to the whole network, so repairing with the old value would undo the administrator's change.
     let saved_value = setting_of(&network);
     let certainty = runtime.update_published_ports(&mut network);
@@ -108,7 +109,7 @@ pub fn repair(
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
     // Repair only if the namespace certainly belongs to this container. `/proc/PID/ns/net` may not, because PIDs are
-    // reused. Finding the container's interface there is the proof, but drivers like `none` create no interface.
+    // reused. Finding the container's interface there is the proof, but plugins like `none` create no interface.
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
@@ -181,8 +182,8 @@ pub fn repair(
     Ok(report)
 }
 
-/// Whether another program's chain drops forwarded packets by default, or that cannot be found out. Without such a
-/// chain, accept rules have no effect.
+/// Whether another firewall, like ufw, drops forwarded packets by default. Also true if its rules cannot be read.
+/// Without such a firewall, cnm's accept rules have no effect.
 fn may_drop_by_default() -> bool {
     !netfilter::HostFirewall::new(linux::is_own_address).default_drop_chains().is_ok_and(|chains| chains.is_empty())
 }
@@ -206,11 +207,11 @@ fn is_intact_with_closed_ports(chain: &PluginChain<'_>, firewall: &Plugin, reque
     chain.send(Command::Check.as_str(), firewall, &request).is_ok()
 }
 
-/// Whether the network's driver, like `bridge`, resolves to another project's binary in `CNI_PATH`. A meta plugin like
-/// flannel does not count, because it only delegates to a driver.
-fn is_driver_replaced(runtime: &Runtime, network: &NetworkConfig) -> bool {
-    let driver = network.main_plugin();
-    driver.kind().always_creates_link() && runtime.find_foreign_plugin(&driver.name).is_some()
+/// Whether the network's main plugin, like `bridge`, resolves to another project's binary in `CNI_PATH`. A meta plugin
+/// like flannel does not count, because it only delegates to another plugin.
+fn is_main_plugin_foreign(runtime: &Runtime, network: &NetworkConfig) -> bool {
+    let main_plugin = network.main_plugin();
+    main_plugin.kind().always_creates_link() && runtime.find_foreign_plugin(&main_plugin.name).is_some()
 }
 
 /// Whether a plugin delegates to a third-party IPAM plugin: any other than `dhcp`, `host-local` and `static`.

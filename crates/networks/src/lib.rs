@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`watch`] | `cnm repair --watch` |
 //! | [`status`] | `cnm status` |
-//! | [`upgrade`] | what `cnm upgrade` does and says about other firewalls |
+//! | [`upgrade`] | `cnm upgrade`: migrates firewall settings, and reports the effect on published ports |
 //! | [`repair`] | restores what other programs have changed |
 //! | [`connect`] | connects, disconnects and checks the container that the user names |
 //! | [`create`] | creates networks: settings, defaults, subnet pools, checks, and the overlays of other hosts |

@@ -37,8 +37,10 @@ impl<'a> Session<'a> {
         Self { signatures, traced: Vec::new(), blind: Vec::new() }
     }
 
-    /// Begins to trace a network namespace. For each kind of packet (`Signature`), `stop` says where the trace's
-    /// temporary nftables rules drop it.
+    /// Begins to trace a network namespace.
+    ///
+    /// Some packets must not be delivered, such as the reply to a probe that borrows another machine's source address.
+    /// For each kind of packet, `stop` says whether and where the tracer drops it.
     pub(crate) fn watch(&mut self, namespace: &'a Namespace, stop: &dyn Fn(&Signature) -> Stop) -> Result<(), Error> {
         let patterns =
             self.signatures.iter().map(|signature| Pattern { stop: stop(signature), ..signature.pattern.clone() });
@@ -56,8 +58,9 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Drops the TCP resets and ICMP errors that `reject` rules send out of `link` in response to an injected packet.
-    /// They would go to a machine that has never sent that packet.
+    /// Drops the TCP resets and ICMP errors that `reject` rules send out of `link` in response to a probe.
+    ///
+    /// If the probe borrows another machine's source address, they would go to that machine, which has sent nothing.
     pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
             // Ignore the error of a kernel without the egress hook. A TCP reset or ICMP error may then leave the link.

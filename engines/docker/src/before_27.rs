@@ -5,6 +5,8 @@
 //! the host. Docker moves the interface into the container, and sets its name and addresses. Each move resets the
 //! interface's other settings, such as its routes. `container::update_after_join` restores them after the container has
 //! started.
+//!
+//! Docker calls a container's connection to a network an *endpoint*. An attachment's `container_id` is the endpoint id.
 
 use std::io;
 use std::path::Path;

@@ -21,7 +21,6 @@ pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest time that a heartbeat may travel while other hosts relay it. So a heartbeat that arrives this long after
 /// an ADD's request was sent after that request, and proves that its host was still alive.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
-
 /// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
 
@@ -52,11 +51,12 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
         return Err(problem);
     }
 
-    let fixed = check.fixed_subnets();
-    let unreserved = fixed.iter().filter(|subnet| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(subnet)));
+    let configured = check.fixed_subnets();
+    let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
     {
+        // The name is new to the cluster, but `host` already uses the VNI for a network with another name.
         if decision.definition.is_none() && network.definition.name != definition.name {
             let what =
                 format!("the name is {} on this host and {} on {host}", definition.name, network.definition.name);
@@ -65,11 +65,11 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
         if network.vtep == *local {
             return Err(same_vtep(*vni, &definition.name, host, *local));
         }
-        if let Some(subnet) = unreserved.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
+        if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
             return Err(same_subnet(check, host, *subnet));
         }
     }
-    for subnet in fixed {
+    for subnet in configured {
         if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
             return Err(same_subnet(check, &host.name, subnet));
         }
@@ -148,7 +148,7 @@ pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subne
     if !down.is_empty() {
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
         let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
-        what.push_str(&format!(", and {} of them are down: {listed}", down.len()));
+        what.push_str(&format!(", and {} of these hosts are down: {listed}", down.len()));
         advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
     }
     refuse(check, &members.this, &what, &advice)

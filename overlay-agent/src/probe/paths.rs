@@ -33,7 +33,7 @@ const FAILURE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the MTU is measured again, because the routes can change.
 const MTU_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the MTU is measured again if it was too small for the network.
-const TOO_LARGE_INTERVAL: Duration = Duration::from_secs(60);
+const SMALL_MTU_INTERVAL: Duration = Duration::from_secs(60);
 /// How many measurements run at once. Each measurement has a raw socket, and the kernel searches all raw sockets for
 /// each reply.
 const MAX_RUNNING: usize = 64;
@@ -84,7 +84,7 @@ struct PathState {
     /// Whether the previous measurement had the same fault.
     is_repeated: bool,
     round_trips: VecDeque<Duration>,
-    /// When the path and its MTU are measured next. `None`: now.
+    /// The times of the next ping (`due`) and of the next MTU measurement (`mtu_due`). `None` means at once.
     due: Option<Instant>,
     mtu_due: Option<Instant>,
 }
@@ -108,11 +108,11 @@ impl Paths {
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
                 // The other host's gateway can be pinged only if this host writes FDB entries for that host
-                // (`is_merged`), and has a different gateway address of the same IP family.
-                let is_merged = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
+                // (`has_fdb`), and itself has a different gateway address of the same IP family.
+                let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
-                    is_merged && has_family && !own_gateways.contains(gateway)
+                    has_fdb && has_family && !own_gateways.contains(gateway)
                 });
                 let gateway = gateway.zip(kernel.bridge(vni));
                 let gateway = gateway.map(|(address, bridge)| Destination { address, bridge: Some(bridge) });
@@ -199,7 +199,7 @@ impl PathState {
         if has_failed {
             self.mtu_due = None;
         } else if has_mtu {
-            self.mtu_due = Some(now + if fault.is_some() { TOO_LARGE_INTERVAL } else { MTU_INTERVAL });
+            self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
         // A successful small ping says nothing about the MTU, so it must not clear a known MTU fault.

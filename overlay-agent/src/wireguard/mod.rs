@@ -34,11 +34,10 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Creates the device, unless it exists. An existing device sends keepalives, from which its peers learn this
-    /// host's current address.
+    /// Creates the device, unless it exists. If it already has peers with a keepalive, `greet` sends each a packet,
+    /// from which the peer learns this host's current address.
     ///
-    /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device listens on
-    /// `port + 1`.
+    /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {
         let mut device = Device::open(tunnel_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
         let (_, peers) = device.restore()?;
@@ -47,8 +46,8 @@ impl Tunnels {
     }
 
     /// Restores the device's settings, and makes its peers match `hosts`. Returns the WireGuard settings that this host
-    /// must advertise. `is_seed` says whether this host is listed in `seeds`; such a host also advertises the public
-    /// endpoints that it sees for hosts behind NAT.
+    /// must advertise. `is_seed` says whether other hosts contact this host to join the cluster; such a host also
+    /// advertises the public endpoints that it sees for hosts behind NAT.
     pub(crate) fn update(
         &mut self,
         hosts: &[TunnelHost],
@@ -63,8 +62,9 @@ impl Tunnels {
         let unknown_peers = if age < STALE_TIME { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
-        // A relay between hosts behind NAT needs IPv6 forwarding. Wait while Docker is starting: Docker sets the policy
-        // of `FORWARD` to drop only if it enables forwarding itself.
+        // Hosts behind NAT may reach each other through this host, their relay, which then needs IPv6 forwarding. Do
+        // not enable forwarding while Docker is starting: Docker sets the policy of `FORWARD` to drop only if it finds
+        // forwarding off.
         if plan::is_relay(self.id, hosts) && !system::docker_start::must_delay_ipv6_forwarding() {
             self.device.enable_forwarding()?;
         }

@@ -1,7 +1,8 @@
 //! DEL, and the clean-up after a failed ADD. Every step is tried, and objects that do not exist are no error.
 //!
-//! `owner` identifies the container's interface (the *endpoint*). The runtime may call DEL without prevResult, so ADD
-//! also stores the container's addresses in the alias of the host-side veth.
+//! `owner` identifies the container's interface (the *endpoint*). DEL finds the endpoint's firewall rules and neighbour
+//! entries by its IP addresses. The runtime may call DEL without prevResult, so ADD stores these addresses in the alias
+//! of the host-side veth.
 
 use cni::{AddResult, Error, Ip};
 use model::errno::ENODEV;
@@ -75,13 +76,13 @@ pub(crate) fn before_and_after_link(ipam: Option<&dyn Ipam>) -> (Option<&dyn Ipa
     }
 }
 
-/// Rolls back a failed ADD. `link` is the index of the endpoint's link on the host, if it has such a link.
+/// Rolls back a failed ADD. `link_index` is the index of the endpoint's link on the host, if it has such a link.
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
     ipam: Option<&dyn Ipam>,
     owner: &Owner,
-    link: Option<u32>,
+    link_index: Option<u32>,
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
     let (ipam_before, ipam_after) = before_and_after_link(ipam);
@@ -94,11 +95,11 @@ pub(crate) fn undo<D: Driver>(
             in_sandbox::delete(kernel, owner, &spec, &driver.network(), &mut failures);
         }
         Some(_) => {
-            let link = link.map(|index| Link { index, ..Link::default() });
+            let link = link_index.map(|index| Link { index, ..Link::default() });
             let network = driver.network();
             // Read the link before deleting it. Its alias lists the container's IP addresses, which are needed to
             // delete the container's neighbour entries on the bridge.
-            let created = if let Some(link) = &link
+            let link_with_alias = if let Some(link) = &link
                 && network.bridge_entries.is_some()
             {
                 kernel.link(Netns::Host, &LinkName::Index(link.index)).unwrap_or_default()
@@ -109,7 +110,7 @@ pub(crate) fn undo<D: Driver>(
             // `None`: the endpoint's firewall rules are not known, so all rules are searched.
             on_host::delete(kernel, owner, &network, link.as_ref(), None, &mut failures);
             if let (Some(bridge), Some(_)) = (&network.bridge_entries, &link) {
-                failures.add(bridge::entries::delete(kernel, bridge, created.as_ref(), None));
+                failures.add(bridge::entries::delete(kernel, bridge, link_with_alias.as_ref(), None));
             }
         }
         None => {}

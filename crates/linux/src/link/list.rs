@@ -50,7 +50,8 @@ fn is_port_of(link: &Link, master: u32) -> bool {
     master == 0 || link.master == master
 }
 
-/// Whether the host has a link of a group, among the ports of the bridge `master`, or among all links if `master` is 0.
+/// Whether the host has a link whose `IFLA_GROUP` is `group`. Searches the ports of the bridge `master`, or all links
+/// if `master` is 0.
 ///
 /// Stops reading the dump at the first match. It uses a separate socket, because closing that socket discards the
 /// unread rest of the dump.
@@ -82,8 +83,8 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     }
 }
 
-/// Whether the kernel knows a kind of link. The test is a link dump filtered by `kind`: the kernel ignores the filter
-/// for an unknown kind, so the dump then contains links of other kinds.
+/// Whether a link dump filtered by `kind` contains only links of that kind. If so, the kernel knows the kind: for an
+/// unknown kind, it ignores the filter and lists all links.
 pub(crate) fn exist_only_of_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);

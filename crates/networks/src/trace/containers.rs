@@ -80,6 +80,7 @@ impl Containers {
             for address in container.addresses {
                 if !known.addresses.contains(&address) {
                     known.addresses.push(address);
+                    // No CNI result has this address, so its network is not known to be internal.
                     known.internal_network = None;
                 }
             }

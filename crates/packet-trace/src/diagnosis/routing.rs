@@ -52,8 +52,9 @@ pub(super) fn describe_exit(path: &[Hop<'_>]) -> Result<String, Error> {
     last_routed(path).map_or(Ok("another link".into()), describe)
 }
 
-/// Looks up the next hop's address for the packet at `hop`. Returns `None` unless the route has exactly one output
-/// link, and that is the link which the traced packet took.
+/// Returns the address to which the packet seen at `hop` is sent next: its route's gateway, or else its destination.
+///
+/// Returns `None` unless the route has exactly one output link, and the traced packet took that link.
 pub(super) fn next_hop(hop: &Hop<'_>) -> Result<Option<IpAddr>, Error> {
     let packet = packet_at(hop);
     let route = hop.namespace.routing_table()?.route(packet)?;
@@ -97,7 +98,8 @@ const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or progr
 
 /// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
 pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin: &Namespace) -> Result<Cause, Error> {
-    // The real cause may be a link that is down, because the kernel deletes the routes of such a link.
+    // The real cause may be a link that is down, because the kernel deletes the routes of such a link. Examine the
+    // link in the destination's subnet, or else a container's only link besides `lo`.
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));
