@@ -180,7 +180,7 @@ fn width(text: &str) -> usize {
 pub(crate) fn escape_control_characters(text: &str) -> String {
     let escape = |character: char| match character {
         '\n' | '\t' => character.to_string(),
-        // Line separators, changes of the writing direction, and the two characters that XML forbids.
+        // Line separators, changes of the writing direction, and the two characters that are invalid in SVG output.
         '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}' => {
             character.escape_default().to_string()
         }

@@ -62,7 +62,7 @@ pub struct Endpoint {
     pub addresses: BTreeSet<IpAddr>,
     /// The container's id, then its names. Empty for a gateway.
     pub names: Vec<String>,
-    /// The ports that all hosts of the network publish for the container.
+    /// The ports that all hosts of the network publish for the container. This feature is called the routing mesh.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ports: BTreeSet<IngressPort>,
     /// Whether `cnm drain` was run for the container. The routing mesh then sends it no new connections.
@@ -311,8 +311,9 @@ pub enum Response {
     Tunnel {
         /// The local address for the VXLAN device: normally the address at which other hosts reach this agent.
         ///
-        /// `None` tells the plugin to take an address of the default route's interface. The agent responds with `None`
-        /// if another host may have done the same, so that all hosts use the same underlay network.
+        /// `None` tells the plugin to take an address of the default route's interface. The agent responds so if
+        /// another host's VXLAN address may differ from that host's agent address, as with versions before 0.2.0. All
+        /// hosts then use the same underlay network.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

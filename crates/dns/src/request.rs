@@ -1,20 +1,21 @@
 //! Sends requests to the control socket of `cnm-resolver`.
 //!
+//! The resolver has DNS sockets in each attachment's network namespace (its sandbox). It reads the namespace's path
+//! from the file `/run/cnm-dns/sandboxes/TAG`. The tag identifies the attachment: it consists of hashes of the network
+//! name, the container id and the interface name.
+//!
 //! A request is a line of text. The response is `ok` or an error message.
-//! - `update TAG`: opens or closes the sockets in an attachment's sandbox, according to its sandbox file. Without a
-//!   tag, updates all sandboxes. The resolver exits if no container is left.
-//! - `catch-up`: like `update`, if a file has changed since the last `catch-up`.
+//! - `update TAG`: opens the attachment's DNS sockets, or closes them if its file is gone. Without a tag, updates all
+//!   sandboxes. The resolver exits if no container is left.
+//! - `catch-up`: like `update`, if `networks` or `sandboxes` in `/run/cnm-dns` has changed since the last `catch-up`.
 //! - `add TAG`: like `update TAG`.
-//! - `check TAG`: checks that the sockets are open, and that queries reach them. Without a tag, checks only the
-//!   gateways.
-//! - `ready`: responds when the sockets in all sandboxes are open.
+//! - `check TAG`: checks that the DNS sockets are open, and that queries reach them. The resolver can also answer
+//!   at a network's gateway address; `check` without a tag checks only these addresses.
+//! - `ready`: responds when the DNS sockets in all sandboxes are open.
 //! - `version`: like `ready`.
 //!
 //! `add` and `version` duplicate other requests to detect the resolver of 0.1.0. That resolver responds to them with
 //! `unknown request`, and the caller then replaces it.
-//!
-//! A tag identifies an attachment: it consists of hashes of the network name, the container id and the interface name.
-//! The sandbox file with that name holds the path of the attachment's network namespace.
 
 use std::io;
 use std::os::unix::net::UnixStream;

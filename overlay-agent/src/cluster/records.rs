@@ -11,8 +11,8 @@
 //! | `network NAME` | an entry of the `Catalog`, the cluster's list of networks |
 //! | `absent ADDRESS ID` | `KnownHost`: an unreachable or removed host, advertised on its behalf |
 //!
-//! Each network has a further instance, in which only that network's hosts take part. It maps MAC addresses to
-//! `EndpointRecord`s. A `Member` combines one host's records from all instances.
+//! Each network has a further instance for its hosts only. It maps the MAC address of each endpoint (a container's
+//! interface or a host's gateway) to an `EndpointRecord`. A `Member` combines one host's records from all instances.
 //!
 //! A host subnet is the range of an overlay's subnet from which one host assigns addresses.
 
@@ -55,7 +55,7 @@ pub(crate) struct HostRecord {
     /// The version of the agent.
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// The host's WireGuard key and endpoint. `None` if the host has no WireGuard.
+    /// The host's WireGuard key and UDP endpoint. `None` if the host has no WireGuard.
     #[serde(default)]
     pub(super) tunnel: Option<Tunnel>,
     /// Whether the host has left the cluster, and its agent is about to end.
@@ -137,8 +137,8 @@ pub(crate) struct NetworkRecord {
     /// The random id under which the host currently gossips this network's endpoints. Receivers use it to ignore
     /// endpoints from the host's earlier agent processes.
     pub(super) generation: u64,
-    /// The range of virtual IPv4 addresses (ingress addresses) to which the host DNATs connections for remote
-    /// containers. `None` if the host does not take part in the network's routing mesh.
+    /// The virtual IPv4 addresses that stand for remote containers when the host DNATs connections to published ports.
+    /// `None` if the host does not publish the ports of the network's remote containers (the routing mesh).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -267,8 +267,8 @@ pub(super) struct HostCopy<'a> {
 }
 
 impl HostCopy<'_> {
-    /// Whether the host is known to still have the overlay. That is unknown for an overlay without containers whose
-    /// configuration file is hand-written: the file can be deleted without notifying the agent.
+    /// Whether the host is known to still have the overlay: its links exist, or `network create` has created it. A
+    /// hand-written configuration file, by contrast, can be deleted without notifying the agent.
     pub(super) const fn exists(&self) -> bool {
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }

@@ -1,4 +1,7 @@
 //! Finds, creates and deletes parent interfaces: the links on which macvlan and ipvlan links are stacked.
+//!
+//! Error messages call the parent "master", after its configuration key. The field `Link::master` is unrelated: it is
+//! the device, such as a bridge, to which a link is enslaved.
 
 use cni::Error;
 use model::{Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
@@ -21,12 +24,12 @@ pub(super) fn ensure(
     let link = match (session.link(netns, name)?, created_as) {
         (Some(link), _) => link,
         (None, Some(spec)) => {
-            // A VLAN parent such as `eth0.10` can be created only if its own parent, `eth0`, exists.
-            if let Some(parent) = spec.attached_to()
-                && session.link(netns, parent)?.is_none()
+            // A VLAN parent such as `eth0.10` can be created only if its trunk, `eth0`, exists.
+            if let Some(trunk) = spec.attached_to()
+                && session.link(netns, trunk)?.is_none()
             {
                 return Err(not_found(name).with_details(format!(
-                    "ADD creates it if {parent} exists; name another interface as master, see: ip link show"
+                    "ADD creates it if {trunk} exists; name another interface as master, see: ip link show"
                 )));
             }
             link::create(session, network, spec)?
@@ -53,9 +56,9 @@ fn complete(session: &mut Session<'_>, network: &str, link: &Link, spec: &LinkSp
     }
     session.write_initial_sysctls(spec)?;
     session.apply(Netns::Host, Change::Up(LinkName::Index(link.index), true)).map_err(|error| {
-        let parent = spec.attached_to().unwrap_or_default();
+        let trunk = spec.attached_to().unwrap_or_default();
         Error::internal(format!("{} does not come up: {error}", spec.name))
-            .with_details(format!("is {parent} up? bring it up with: ip link set {parent} up"))
+            .with_details(format!("is {trunk} up? bring it up with: ip link set {trunk} up"))
     })
 }
 
@@ -69,12 +72,12 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
     check_mtu(mtu, link.mtu)
 }
 
-/// Deletes a parent interface that cnm has created, unless it has a master such as a bridge, or a link in any namespace
-/// is stacked on it. The caller holds the host lock exclusively.
+/// Deletes a parent interface that cnm has created, unless it is enslaved, for example to a bridge, or a link in any
+/// namespace is stacked on it. The caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
-    // The arguments 0 (any master) and `None` (any kind) select all links. A namespace that cannot be listed counts as
-    // a user of the parent.
+    // The arguments 0 and `None` mean "no filter", so all links are searched. A namespace that cannot be listed counts
+    // as a user of the parent.
     let used = !is_created_by_cnm(parent)
         || parent.master != 0
         || kernel.links(Netns::Host, 0)?.iter().any(uses)

@@ -1,7 +1,7 @@
 //! Deletes a link without waiting until the kernel has freed it.
 //!
 //! The kernel first removes the link from its list of links (*unlists* it). It then blocks the sender of the request
-//! for about 20 ms, until the link's memory can be freed. DEL needs only the first step.
+//! for about 20 ms (RCU grace periods), until the link's memory can be freed. DEL needs only the first step.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -16,7 +16,7 @@ use super::message;
 /// Deletes the link `index`, and returns as soon as the kernel has removed it from the list of links. The names and
 /// addresses of the link and of its veth peer are free by then.
 ///
-/// A child process sends the request, because the sender is blocked until the RCU grace periods have passed. This
+/// A child process sends the request, because the sender is blocked until the link's memory can be freed. This
 /// process waits only for the echo (`NLM_F_ECHO`), which the kernel (since Linux 6.2) sends when it unlists the link.
 pub(crate) fn delete_link(socket: &mut Netlink, index: u32) -> io::Result<Result<(), Refusal>> {
     if let Some(reply) = delete_in_child(socket, index)? {

@@ -71,9 +71,8 @@ pub(super) fn request_qdisc(batch: &mut Batch, link: u32, parent: u32) {
 
 /// Probes for a qdisc kind, by asking the kernel to create such a qdisc on `lo` without its required options.
 ///
-/// The kernel refuses it with `EINVAL` if it has this kind, and with `ENOENT` if not. With these flags it checks the
-/// kind first, also if the loopback device has a queueing discipline. That qdisc is never replaced, because the request
-/// always fails.
+/// The request always fails: with `EINVAL` if the kernel has this kind, and with `ENOENT` if not. So it never replaces
+/// an existing qdisc of `lo`. `REPLACE` and `EXCL` together make the kernel look up the kind even if `lo` has a qdisc.
 pub(crate) fn request_qdisc_without_options(batch: &mut Batch, kind: &str) {
     let create = flags::ACK | flags::CREATE | flags::REPLACE | flags::EXCL;
     batch.message(RTM_NEWQDISC, create, &header(LOOPBACK, 0, TC_H_ROOT, 0));

@@ -31,6 +31,7 @@ pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelE
 
 /// Describes the root queueing discipline of a link. [`RootQdisc::Other`] if it was not created by a plugin.
 fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, KernelError> {
+    // Only a `tbf` has a `bucket`, and only an `htb` has a `default`: the class for packets that no filter selects.
     match qdisc {
         Qdisc { bucket: Some(bucket), handle: ROOT_HANDLE, .. } => Ok(RootQdisc::Tbf(bucket)),
         Qdisc { default: Some(default), handle: ROOT_HANDLE, .. } => {
@@ -47,7 +48,7 @@ fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, Ker
 }
 
 fn get_qdisc(sockets: &mut Sockets, link: u32, parent: u32) -> Result<Option<Qdisc>, KernelError> {
-    // The kernel answers with EINVAL if `parent` is a default queueing discipline.
+    // EINVAL also counts as absent: the kernel can answer with it if the link has only a default queueing discipline.
     let absent = [Errno::ENOENT, Errno::EINVAL];
     let what = || format!("look up the queueing discipline of link {link}");
     sockets.get(Netns::Host, &what, &absent, |batch| request_qdisc(batch, link, parent), parse_qdisc)

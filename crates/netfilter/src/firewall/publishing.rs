@@ -1,7 +1,7 @@
 //! Installs, compares and deletes published ports in both backends, including the reference plugin's rules.
 //!
 //! The backends are nftables and iptables. An `Owner` is an attachment, and a `Publication` lists the published ports
-//! of one of its addresses.
+//! of one of its addresses. A `Redirection` is the DNAT of one host port, such as 8080/udp to 10.0.0.2:80.
 
 use std::collections::HashSet;
 
@@ -41,8 +41,9 @@ impl HostFirewall {
                 check_network(nft, publication)?;
             }
 
-            // `install` returns all valid redirections of these host ports, whose connections must stay. `explain`
-            // names the missing kernel feature, if one has caused the error.
+            // `install` returns all valid redirections of these host ports, also other containers' redirections.
+            // `delete_misdirected` keeps the connections that follow one of them.
+            // If a missing kernel feature has caused an error, `explain` adds the feature's name.
             let of_same_ports =
                 nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
@@ -52,8 +53,8 @@ impl HostFirewall {
         }
 
         for publication in publications(intents, Backend::Iptables) {
-            // Fail if another container already publishes the host port with nftables. `may_wait` allows the conflict:
-            // this container then takes over the port when the other container is deleted.
+            // Fail if another container already publishes the host port with nftables. With `may_wait`, that is no
+            // error: this container takes over the port when the other container is deleted.
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {

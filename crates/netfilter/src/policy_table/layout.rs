@@ -1,8 +1,8 @@
 //! The base chains and maps of table `inet cnm-policy`, which enforces Kubernetes NetworkPolicies. These parts are the
 //! same for all policies.
 //!
-//! A pod is *isolated* if a policy selects it. Two maps lead from such a pod's host-side interface to the chains with
-//! its egress and ingress rules. The base chains do the following:
+//! If a policy selects a pod, two maps lead from the pod's host-side interface to the chains with its egress and
+//! ingress rules. The base chains do the following:
 //!
 //! - `prerouting` drops the packets of a pod that forges its source address.
 //! - `input` applies a pod's egress rules to its connections to the node.
@@ -33,7 +33,7 @@ static SAME_POD: Set = Set { table: TABLE, ..set("same_pod", &[DataType::Ifname;
 /// The sets and maps whose keys are the interfaces of pods.
 pub(super) static LINK_SETS: [&Set; 3] = [&INGRESS, &EGRESS, &SAME_POD];
 
-/// Returns the elements that send the packets of the pod behind `link` to `chain`.
+/// Returns the elements that send a pod's packets to `chain`. `link` is the name of the pod's host-side interface.
 pub(super) fn link_elements(direction: Direction, link: &str, chain: &str) -> [Element; 2] {
     let map = if direction == Direction::Ingress { &INGRESS } else { &EGRESS };
     [

@@ -169,20 +169,20 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
 /// `meta nfproto` to `reject with icmp type …` in an `inet` table, and `meta l4proto` to `reject with tcp reset`.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. nft(8) adds no family match to a
-    /// plain `reject`, so such a match may be the administrator's own condition.
+    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. nft(8) adds no `meta nfproto` to
+    /// a plain `reject`. So with these codes, the match counts as the administrator's condition, not as implicit.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };
 
-    let is_hidden = match meta.find(NFTA_META_KEY).map(|key| Selector::Meta(be32(key))) {
+    let is_implicit = match meta.find(NFTA_META_KEY).map(|key| Selector::Meta(be32(key))) {
         Some(Selector::L4PROTO) => reject.find(NFTA_REJECT_TYPE).map(be32) == Some(TCP_RESET),
         Some(Selector::NFPROTO) => PLAIN_CODES.iter().all(|code| reject.find(NFTA_REJECT_ICMP_CODE) != Some(code)),
         _ => false,
     };
     let (_, comparison) = expressions(rule).nth(1)?;
     let is_ipv4 = data_value(comparison, NFTA_CMP_DATA) == Some(&[TableFamily::Ipv4.number()]);
-    is_hidden.then_some(if is_ipv4 { Effect::RejectIpv4 } else { Effect::RejectSome })
+    is_implicit.then_some(if is_ipv4 { Effect::RejectIpv4 } else { Effect::RejectSome })
 }
 
 /// Returns the `NFTA_DATA_VALUE` that is nested in the attribute `kind`.
@@ -242,7 +242,7 @@ fn element(set: &'static Set, attributes: Attributes<'_>) -> Option<Element> {
         verdict: verdict(attributes),
         data: value(NFTA_SET_ELEM_DATA).unwrap_or_default(),
         comment: read_comment(user_data),
-        // cnm adds this mark to the elements that it writes. An element that `nft -f` has restored lacks it.
+        // The mark distinguishes elements that cnm has written from possibly outdated ones that `nft -f` has restored.
         has_writer_mark: find_user_data(user_data, WRITER_MARK).is_some(),
     })
 }

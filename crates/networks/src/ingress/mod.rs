@@ -54,8 +54,8 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 /// Returns the overlays with `ingress` or `podNetwork`. This host needs their links and rules even without a local
 /// container.
 ///
-/// Omits a podman overlay whose configuration cnm has not copied yet. Without the copy, cnm would not notice when
-/// podman removes the network, and the links would stay forever.
+/// podman does not report the removal of a network, so cnm keeps a copy of each podman overlay's configuration, and
+/// notices when the original is gone. An overlay without a copy is omitted, because its links would stay forever.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
@@ -84,8 +84,8 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Docker sets the policy of `FORWARD` to DROP only if forwarding is off when Docker starts. So leave
-    // `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding for each link instead.
+    // Docker protects the host by setting the policy of `FORWARD` to DROP, but only if forwarding is off when Docker
+    // starts. So leave `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding for each link instead.
     forwarding::check_docker_has_started(network)?;
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)

@@ -52,6 +52,8 @@ struct HostRouting<'a> {
 
 impl HostRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
+    ///
+    /// The fault's message is printed after "CONTAINER may be cut off:", so it calls the container "it".
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
         // `routed` is a container address whose gateway is this host. `routed.device` is the host's link with the
         // gateway address, usually the bridge.
@@ -59,9 +61,9 @@ impl HostRouting<'_> {
             // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a
             // master). The host's own packets do not use a VRF's routing table.
             if routed.device.master == 0 {
-                // Test two packets that the host itself sends (input link `lo`): one without a source address, and one
-                // from the gateway address. Only the second packet reveals a policy rule that matches the containers'
-                // subnet as source.
+                // Test two packets that the host itself sends (input link `lo`, given with index 0): one without a
+                // source address, and one from the gateway address. Only the second packet reveals a policy rule that
+                // matches the containers' subnet as source.
                 for from in [None, Some((routed.gateway, 0, "lo"))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?

@@ -29,12 +29,12 @@ use crate::host::HostId;
 use crate::networks::{Vni, overlap};
 use crate::upgrade;
 
-/// How long this host waits between claiming an address range and using it, so that competing claims can arrive.
+/// How long this host waits between claiming a host subnet and using it, so that competing claims can arrive.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
-/// How often this host renews the claim on its address ranges while the network has local containers, in seconds.
+/// How often this host renews the claim on its host subnets while the network has local containers, in seconds.
 const USED_INTERVAL: u64 = 3600;
 
-/// The address ranges (host subnets) that this host claims for its containers, in all networks.
+/// The host subnets that this host claims for its containers, in all networks.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Claims {
     pub(in crate::cluster) networks: BTreeMap<Vni, OwnClaim>,
@@ -42,7 +42,7 @@ pub(in crate::cluster) struct Claims {
     announced: HashMap<(Vni, IpNet), Instant>,
 }
 
-/// The address ranges that this host claims in one network. They expire after 30 days without a local container.
+/// The host subnets that this host claims in one network. They expire after 30 days without a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnClaim {
     /// The claim as it is advertised to the other hosts.
@@ -68,7 +68,7 @@ struct Rank {
     address: SocketAddr,
 }
 
-/// The error that an overlay's subnet has no free address range left for this host. The field is the overlay's subnet.
+/// The error that an overlay's subnet has no free host subnet left for this host. The field is the overlay's subnet.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cluster) struct Exhausted(pub(in crate::cluster) IpNet);
 
@@ -116,10 +116,10 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Claims a new address range (host subnet) in each of the overlay's subnets where this host has none, or is
+    /// Claims a new host subnet in each of the overlay's subnets where this host has none, or is
     /// running out of addresses. Returns whether the claim has changed.
     ///
-    /// Ranges that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
+    /// Host subnets that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
     pub(in crate::cluster) fn claim(
         &mut self,
         check: &Check,
@@ -145,8 +145,8 @@ impl Claims {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
-            // Claim a further host subnet as soon as only an eighth of the addresses is free. A claim takes effect
-            // after a second, so waiting until no address is left would delay an ADD.
+            // Claim a further host subnet when only an eighth of the addresses is free, so that no ADD has to wait
+            // for the claim. `count_pending` counts the addresses that ADDs in progress are about to take.
             if size > 0 && free > size / 8 + usage.count_pending() {
                 continue;
             }
@@ -237,8 +237,8 @@ impl Claims {
         has_expired
     }
 
-    /// Makes this host's claims count as made no earlier than `unix_time`. The earlier claim wins a conflict, so hosts
-    /// that took the same subnets before `unix_time` keep them. Returns whether any claim has changed.
+    /// Postpones this host's start times to at least `unix_time`, after it was removed from the cluster. Hosts that
+    /// have taken its host subnets meanwhile then win the conflict. Returns whether any claim has changed.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
@@ -276,7 +276,7 @@ impl Claims {
     }
 
     /// Whether this host has a free address in each of the overlay's subnets. While this host waits for a further
-    /// address range, the addresses of ADDs in progress count as used.
+    /// host subnet, the addresses of ADDs in progress count as used.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();
@@ -288,7 +288,7 @@ impl Claims {
         })
     }
 
-    /// Returns another host that claimed addresses in `fixed` before this host did. `fixed` is an address range that
+    /// Returns another host that claimed addresses in `fixed` before this host did. `fixed` is a host subnet that
     /// this host's configuration sets explicitly.
     pub(in crate::cluster) fn earlier_claimant<'a>(
         &self,
@@ -314,7 +314,7 @@ impl Competition<'_> {
     fn rival_ranks(&self, vni: Vni, subnet: IpNet, host_subnet: IpNet) -> impl Iterator<Item = Rank> {
         self.rivals.iter().filter_map(move |host| {
             let Some(claim) = host.claims.get(&vni).filter(|claim| !claim.subnets.is_empty()) else {
-                // A host that has claimed nothing may still use the address range that version 0.1.0-beta derives from
+                // A host that has claimed nothing may still use the host subnet that version 0.1.0-beta derives from
                 // the host's IP address. Such a host cannot switch to another range, so it must win any conflict. The
                 // earliest claim wins, so give it the time 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;

@@ -14,8 +14,8 @@ pub(crate) fn sysctl(family: Family) -> Sysctl {
     Sysctl { netns: Netns::Host, key: key.to_owned(), value: "1".to_owned(), optional: false }
 }
 
-/// Enables IP forwarding on the host. Plugins do not call this function: they list `SharedResource::IpForwarding` in
-/// their description instead.
+/// Enables IP forwarding on the host, for daemons such as `overlay-agent`. A plugin instead lists
+/// `SharedResource::IpForwarding` among the resources that its network needs.
 pub fn enable_forwarding(kernel: &mut dyn Kernel, family: Family) -> Result<(), Error> {
     ensure(&mut Session::new(kernel, &mut CallState::default()), family)
 }

@@ -37,7 +37,7 @@ impl Prober<'_> {
         ports.retain(|port| selection == Ports::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
         // Only the first `MAX_PORTS` ports are probed. So begin with one port of each network, then one port of each
-        // container.
+        // container. The first port of each gets the key `false`, which sorts before `true`.
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
@@ -97,7 +97,7 @@ impl Prober<'_> {
 
     /// Returns why the probe of a published port would not have reached a container.
     fn find_cause(&self, port: &Redirection, observation: Observation) -> Option<Cause> {
-        let (address, redirection, output) = match observation {
+        let (address, nat_rule_text, output) = match observation {
             Observation::Passed { destination, redirection, output } => (destination.ip(), redirection, output),
             Observation::Lost(cause) => return Some(cause),
         };
@@ -113,7 +113,7 @@ impl Prober<'_> {
         }
         Some(Cause::new(
             CauseKind::Firewall,
-            redirection.unwrap_or("no rule redirects the port to the container; run `cnm repair`".into()),
+            nat_rule_text.unwrap_or("no rule redirects the port to the container; run `cnm repair`".into()),
         ))
     }
 }
