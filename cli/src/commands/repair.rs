@@ -18,7 +18,8 @@ use crate::output::{Output, Style, escape_control_characters};
 /// `cnm repair [NETWORK]`.
 ///
 /// # Errors
-/// If an attachment cannot be repaired. The others are repaired nevertheless, and the text lists all of them.
+/// If an attachment (a "connection" in the output) cannot be repaired. The other attachments are repaired nevertheless,
+/// and the error's text reports on them, too.
 pub(crate) fn repair(runtime: &Runtime, arguments: &RepairArguments, style: Style) -> Result<Output, Error> {
     let network = network_name(runtime, arguments)?;
     // `--ingress` checks no container. It sets up the overlays that this host needs even without a local container, for
@@ -61,8 +62,8 @@ pub(super) fn repair_containers(
     style: Style,
 ) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
-    // Fetch the containers' names and ports from Docker. A dry run does that only for new containers. Otherwise include
-    // the known containers, because Docker does not notify its network driver when it renames one.
+    // Fetch the containers' names and ports from Docker. A dry run fetches only what was never fetched. A real repair
+    // fetches everything again, because Docker does not notify its network driver when it renames a container.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
         // Also fetch the missing names of all Docker networks.

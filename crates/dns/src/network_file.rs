@@ -1,5 +1,5 @@
 //! Parses and prints the file with the DNS names of a network's containers. It has the format of aardvark-dns, the DNS
-//! server of 0.1.0-beta.
+//! server that cnm 0.1.0-beta uses.
 //!
 //! The first line is `GATEWAYS UPSTREAM_SERVERS`. The resolver also listens on the gateways. The upstream servers are
 //! optional, and replace the host's DNS servers. Each other line is a container: `ID IPV4 IPV6 NAMES`. Commas separate
@@ -138,7 +138,7 @@ impl NetworkFile {
         self.local.iter().chain(&self.remote).map(|line| Container::parse(line))
     }
 
-    /// Adds a container that another plugin has connected. `hosts` is a line like in `/etc/hosts`.
+    /// Adds a container that podman's own `dnsname` plugin has connected. `hosts` is a line like in `/etc/hosts`.
     pub(crate) fn add_foreign(&mut self, hosts: &str) {
         let mut words = hosts.split_whitespace();
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
@@ -174,7 +174,8 @@ impl NetworkFile {
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
         let tag = entry.owner.tag().endpoint;
-        // Compare only the start of the stored line, because further DNS names may follow the expected names.
+        // Compare only the start of the stored line, because further DNS names may follow the expected names. For
+        // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
         let start = expected.strip_suffix(&tag).unwrap_or(&expected);
         let is_same = |line: &String| line.starts_with(start) && tag_of(line) == tag;
         entry.servers.iter().all(|server| self.servers.contains(server))

@@ -1,4 +1,4 @@
-//! Network configurations: the files in `/etc/cni/net.d`, read like libcni 1.3 reads them.
+//! Network configurations: the files in `/etc/cni/net.d`, read like the Go library libcni 1.3 reads them.
 
 use std::fs;
 use std::io;
@@ -44,7 +44,7 @@ pub struct NetworkConfig {
     pub bytes: Vec<u8>,
     /// The configuration file. Empty if the network is built in, or was read from a saved attachment.
     pub file: PathBuf,
-    /// Whether the network is known only from a container's saved result, because its file is deleted or in another
+    /// Whether the network is known only from a saved attachment, because its file is deleted or in another
     /// directory.
     pub is_from_cached_result: bool,
     /// The network's id, labels, options and origin.
@@ -154,7 +154,7 @@ impl NetworkConfig {
     }
 
     /// Parses the configuration that was saved with an attachment. Also loads the plugin files in `directory/NETWORK`,
-    /// because libcni does not save them.
+    /// because Go's libcni does not save them.
     pub fn from_saved(bytes: &[u8], directory: &Path) -> Result<Self, Error> {
         let is_list = Node::root(&Json::parse(bytes)?).get("plugins")?.is_some();
         let read = if is_list { Self::from_list } else { Self::from_single_plugin };
@@ -178,7 +178,7 @@ impl NetworkConfig {
         })
     }
 
-    /// Whether the network comes neither from a file nor from a saved result, like `bridge`, `host` and `none`.
+    /// Whether the network comes neither from a file nor from a saved attachment, like `bridge`, `host` and `none`.
     pub fn is_built_in(&self) -> bool {
         self.file.as_os_str().is_empty() && !self.is_from_cached_result
     }
@@ -291,10 +291,10 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 /// Reads all networks in a directory, and adds the built-in networks. A missing directory counts as empty.
 ///
 /// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in
-/// libcni. If the user may not read the directory, it is listed as an invalid file.
+/// libcni. If the user may not read the directory, the directory itself is listed in `invalid_files`.
 ///
 /// # Errors
-/// Code 5 if the directory cannot be read.
+/// Code 5 if the directory cannot be read for a reason other than permissions.
 pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     let failed = |error| Error::io("read network configurations in", directory, error);
     let lists = files(directory, &["conflist"]).map_err(failed)?;

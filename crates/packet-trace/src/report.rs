@@ -56,7 +56,7 @@ pub struct Step {
 pub enum StepKind {
     /// The destination's name was resolved.
     Name,
-    /// The test packet was sent, or has arrived from another machine.
+    /// The probe was sent, or has arrived from another machine.
     Start,
     /// A route or a bridge has chosen the output link.
     Route,
@@ -143,7 +143,7 @@ pub enum CauseKind {
     Neighbour,
     /// The packet is too large.
     Mtu,
-    /// No server receives the test packet at its destination, for example because nothing listens on the port.
+    /// No server receives the probe at its destination, for example because nothing listens on the port.
     Server,
     /// Another machine has answered with a TCP reset or an ICMP error.
     Refused,

@@ -150,8 +150,8 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
     }
 }
 
-/// Returns the CNI configuration of an endpoint's network. Fails unless the network's name is saved, which happens in
-/// `RequestAddress` at the latest.
+/// Returns the CNI configuration of an endpoint's network. Docker's calls have only the network's id, so this fails
+/// until the driver has fetched the name, in `RequestAddress` at the latest.
 pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());

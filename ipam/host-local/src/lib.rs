@@ -113,7 +113,8 @@ pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<()
     Ok(())
 }
 
-/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free.
+/// Executes ADD for the container `identity`, which gets its earlier addresses back if they are free. `request_kind` is
+/// saved with each address, and says whether the runtime had named the container.
 pub fn add_for(request: &Request, identity: &Identity, request_kind: RequestKind) -> Result<AddResult, Error> {
     add_with(request, |store, conf, owner| {
         let mut holders = Holders::read(store);
@@ -132,6 +133,8 @@ fn add_with(
     reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &Owner) -> Result<Vec<Ip>, Error>,
 ) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
+    // `find_holder` detects addresses that are in use without a reservation, for example by the host's router. It is
+    // unrelated to `Holders`, the record of which container had each address last.
     let store = Store { find_holder: conf.find_holder, ..open(request)? };
     let dns = match &conf.resolv_conf {
         Some(path) => resolv_conf::read(path)?,
@@ -185,6 +188,7 @@ impl Plugin for HostLocal {
     }
 
     fn add(&self, request: &Request) -> Result<AddResult, Error> {
+        // With `ipam.args.stableAddresses`, a restarted container gets its earlier addresses back.
         if has_stable_addresses(request) {
             return add_for(request, &Identity::of_request(request), RequestKind::Named);
         }

@@ -42,7 +42,7 @@ pub(super) trait Machine {
         state: PersistentState,
     ) -> anyhow::Result<Cluster>;
     /// Opens the forwarding tables, the DNS files and the ingress rules. `drained_path` is the file that lists the
-    /// drained containers.
+    /// drained containers, which the load balancer avoids because they are about to be stopped.
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError>;
     /// Subscribes to the netlink notifications that concern overlays. See [`kernel::watch_overlays`].
     fn watch_overlays(&self) -> io::Result<Notifications>;

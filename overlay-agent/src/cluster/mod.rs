@@ -62,7 +62,7 @@ pub struct PersistentState {
     pub claims: BTreeMap<Vni, OwnClaim>,
     /// The other hosts.
     pub hosts: Vec<KnownHost>,
-    /// The settings of all networks in the cluster, including networks that this host does not use.
+    /// The catalog: the settings of all networks in the cluster, including networks that this host does not use.
     pub catalog: Catalog,
     /// The addresses of the seeds (the hosts to contact first) that are known to have belonged to the cluster.
     pub proven_seeds: BTreeSet<SocketAddr>,
@@ -112,8 +112,8 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): that version saves its networks with a high revision even if the host has never met
-            // another host. Reset the revision, so that they do not overwrite the networks of a cluster that it joins.
+            // COMPAT(0.3.0): the catalog entry with the higher revision wins. 0.3.0 saves high revisions even on a lone
+            // host. Reset them, or this host would overwrite the networks of a cluster that it joins.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -165,6 +165,7 @@ impl Cluster {
                 self.view.is_outdated = true;
                 self.schedule.remembered = None;
             }
+            // The epoch counts this agent's restarts. Other hosts prefer the state with the highest epoch.
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
@@ -304,8 +305,7 @@ impl Cluster {
         admission
     }
 
-    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether the endpoints have
-    /// arrived.
+    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
     async fn visit(&mut self, check: &Check) -> bool {
         let Check { vni, definition, local, .. } = check;
         if !self.subscriptions.networks.contains_key(vni) {
@@ -423,8 +423,8 @@ impl Cluster {
         has_encrypted_network && self.members.has_discovered_nat()
     }
 
-    /// Returns the tunnel addresses of the hosts whose endpoints are all in [`Cluster::remote`]. The set is empty until
-    /// this host has published its networks.
+    /// Returns the VXLAN addresses (VTEPs) of the hosts whose endpoints are all in [`Cluster::remote`]. The set is
+    /// empty until this host has published its networks.
     pub(crate) fn complete_hosts(&self) -> BTreeSet<IpAddr> {
         let is_merged = self.subscriptions.is_published && self.has_merged_all_networks() && !self.view.is_outdated;
         if !is_merged {
@@ -432,8 +432,8 @@ impl Cluster {
         }
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        // A host that has left its last network advertises no tunnel address, but its stale kernel entries must still
-        // be deleted. So also return each agent's address, which usually was the tunnel address.
+        // A host that has left its last network advertises no VTEP, but its stale kernel entries must still
+        // be deleted. So also return each agent's address, which usually was the VTEP.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()

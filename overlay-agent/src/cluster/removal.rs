@@ -51,6 +51,7 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
+        // An exemption lets a host bring back a network that the cluster has removed. A removed host loses that right.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.
@@ -68,9 +69,8 @@ impl Cluster {
         subnets
     }
 
-    /// Handles the news that this host was removed from the cluster while it was down. Other hosts may have taken its
-    /// host subnets since, and the older reservation wins. So this host gives its reservations a new date, to let those
-    /// hosts keep the subnets.
+    /// Handles the news that this host was removed while down. Other hosts may have taken its subnets since.
+    /// The older reservation wins, so this host re-dates its reservations to let those hosts win.
     pub(super) fn accept_own_removal(&mut self) {
         // `absent` has the records that a host advertises on behalf of other hosts. In a tombstone, `last_heartbeat` is
         // the date of the removal.
@@ -78,8 +78,8 @@ impl Cluster {
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Date this host's subnet reservations after any that other hosts have made since its removal. The removal's
-        // timestamp can lie in the future, so use the later of that timestamp and the current time.
+        // Date this host's subnet reservations after any that other hosts have made since its removal. A tombstone is
+        // dated ahead, to be newer than the host's last heartbeat, so `removed` can be later than the current time.
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {

@@ -16,14 +16,14 @@ use super::probes::Gateway;
 use crate::networks::{Endpoint, IngressPort, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni, overlap};
 use crate::problem::{Problem, network_problem};
 
-/// The maximum number of ports that get health checks, per container and address family. The limit bounds the cost of
-/// large port ranges: a thousand checks take 33 ms of CPU time.
+/// The maximum number of ports that get health checks (probes), per container and address family. The limit bounds the
+/// cost of large port ranges: a thousand checks take 33 ms of CPU time.
 const MAX_PROBED_PORTS: usize = 16;
 
 /// A network of this host whose ports are published on every host.
 pub(super) struct IngressNetwork<'a> {
     pub(super) vni: Vni,
-    /// Name and index of the bridge.
+    /// The name of the network's bridge. `link` is the bridge's index.
     pub(super) device: String,
     pub(super) link: u32,
     pub(super) local: &'a LocalNetwork,
@@ -150,7 +150,7 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
     port
 }
 
-/// Returns the ports to probe, by the gateway from which the probes are sent.
+/// Returns the ports that get health checks, grouped by the gateway address from which the checks are sent.
 pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway, BTreeSet<SocketAddr>> {
     let mut targets: BTreeMap<Gateway, BTreeSet<SocketAddr>> = BTreeMap::new();
     for network in networks {

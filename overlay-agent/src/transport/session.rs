@@ -42,8 +42,8 @@ impl Session {
 
     /// Adds a part of a message, and returns the message if it is complete.
     ///
-    /// Only the parts of the newest message are kept. If a datagram was lost, the message is dropped, and chitchat
-    /// sends the same state again later.
+    /// Only the parts of the newest message are kept. If a datagram was lost, the message is dropped, and the sender's
+    /// gossip library (chitchat) sends the message's content again later.
     pub(super) fn add(&mut self, header: &Header, payload: Vec<u8>) -> Result<Option<Vec<u8>>, Rejection> {
         let first = header.counter.checked_sub(u64::from(header.part)).ok_or(Rejection::Malformed)?;
         if header.part >= header.parts {

@@ -25,8 +25,8 @@ pub struct DnsName {
     pub(crate) internal: Option<bool>,
     /// `runtimeConfig.gatewayOnly`: whether the runtime has its own DNS server at 127.0.0.11, as Docker does.
     pub(crate) gateway_only: bool,
-    /// Whether the command is ADD. Only then does prevResult come from the earlier plugins alone; other commands get
-    /// the final result of the whole chain.
+    /// Whether the command is ADD. Only then can prevResult name the upstream DNS servers: other commands get a result
+    /// in which this plugin has already replaced them.
     pub(crate) is_add: bool,
 }
 
@@ -73,8 +73,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
     names.extend(host_name(id));
     let mut names = with_domain(names, domain);
 
-    // COMPAT(0.2.0): that release does not register a Nomad container's job, group and allocation id as DNS names. So
-    // CHECK must not require these names. A repair rewrites all of the container's names, so it includes them.
+    // COMPAT(0.2.0): a Nomad container that cnm 0.2.0 has connected lacks the DNS names for its job, group and
+    // allocation id, so CHECK must not require them. A repair rewrites all names, and so includes these, too.
     if request.command != Command::Check || request.is_repair {
         let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
         names.extend(with_domain(of_nomad, domain));
@@ -99,8 +99,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
 /// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // The `NOMAD_*` keys need not be listed here to be read. The list only says which keys of `CNI_ARGS` are accepted
-    // without `IgnoreUnknown=1`.
+    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. Its argument only lists the keys that are
+    // accepted without `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))

@@ -58,7 +58,7 @@ pub(crate) fn create(
     drop(lock);
     match network.lifetime {
         LinkLifetime::UntilGc => outcome,
-        // On failure, delete the network's links again if no other endpoint uses them.
+        // On failure, delete the network's shared links again if no other endpoint uses them.
         LinkLifetime::UntilLastEndpoint => {
             outcome.map_err(|cause| after_cleanup(cause, delete_if_unused(kernel, &owner.network, network)))
         }
@@ -83,8 +83,8 @@ fn create_link(
             // Set a random MAC address explicitly: udev would replace an address that the kernel chose.
             spec.mac = Some(session.kernel.random_mac());
         }
-        // The link and its parent are in different namespaces. Kernels before 6.15 then refuse a name, such as `eth0`,
-        // that also exists in the parent's namespace.
+        // If the link's parent is in another namespace, create the link under a temporary name and then rename it.
+        // Kernels before 6.15 refuse to create a link `eth0` if the parent's namespace also has an `eth0`.
         if spec.requested_in() != spec.netns {
             spec.temporary_name = Some(owner.temporary_link());
         }

@@ -28,7 +28,7 @@ pub struct Vxlan {
 
 impl Vxlan {
     /// Returns the bytes that VXLAN adds to each packet: inner Ethernet, VXLAN, UDP, and IPv4 or IPv6 header. `local`
-    /// is the address of the tunnel.
+    /// is the source address of the outer packets.
     #[must_use]
     pub const fn overhead(local: IpAddr) -> u32 {
         let ip_header = if local.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };

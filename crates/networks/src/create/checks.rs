@@ -115,8 +115,9 @@ pub fn complete_subnets(
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
-    // If the host routes the containers' packets, the new subnets must not overlap the host's addresses and routes.
-    // Drivers like macvlan are exempt, because their networks usually share the subnet of the host's LAN.
+    // `has_ports` means that the host routes the containers' packets, and so can publish ports. The new subnets must
+    // then not overlap the host's addresses and routes. Drivers like macvlan are exempt, because their networks usually
+    // share the subnet of the host's LAN.
     if driver.has_ports() {
         used.extend(subnets::of_host()?);
     }

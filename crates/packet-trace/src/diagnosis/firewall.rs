@@ -157,6 +157,7 @@ fn advise_for_ufw(hop: &Hop<'_>, rule: &MatchedRule, protocol: Protocol) -> Opti
     let headers = hop.checkpoint.headers;
     let port = format!("to any port {} proto {protocol}", headers.destination.port());
     let input = hop.namespace.links.get(&hop.checkpoint.input);
+    // cnm marks its links by their link group: shared links like bridges, and the links of single containers.
     let is_from_container = input.is_some_and(|link| is_shared_group(link.group) || is_endpoint_group(link.group));
     // If the client is a container or another host of the cluster, advise a ufw rule for only its address.
     let from =

@@ -23,6 +23,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     let own_types = plugin_types(configuration);
     let mut problems = Vec::new();
 
+    // The configuration's first plugin, `driver`, is `ptp`.
     if let Some(driver) = own_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name)) {
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
@@ -38,7 +39,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
             let msg = format!("{INSTALLED} names the plugin {name}, which is missing, so new pods may not start");
             problems.push(Problem::warning(
                 msg,
-                "if its service mesh is uninstalled, delete that file; cnm writes it anew",
+                "if you have uninstalled the program that added the plugin, delete that file; cnm writes it anew",
             ));
         }
     }

@@ -12,7 +12,7 @@ use crate::clock::ticks;
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the list of known hosts is updated from the live hosts.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two messages with changes of this host.
+/// The shortest time between two writes. A write sends this host's changes to the other hosts in a gossip message.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a message with a new container address. It is short, because the container's packets get no
 /// answer until the other hosts know the address.
@@ -26,11 +26,11 @@ pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
     pub(in crate::cluster) wake: Arc<Notify>,
     ticks: Interval,
-    /// When the states of all hosts were last read. `None`: they must be read now.
+    /// The time at which the states of all hosts were last read. `None`: they must be read now.
     pub(in crate::cluster) checked: Option<Instant>,
-    /// When the list of known hosts was last updated. `None`: it must be updated now.
+    /// The time at which the list of known hosts was last updated. `None`: it must be updated now.
     pub(in crate::cluster) remembered: Option<Instant>,
-    /// When hosts that are not alive were last contacted.
+    /// The time at which hosts that are not alive were last contacted.
     pub(in crate::cluster) contacted: Instant,
     /// Whether this host has changes that it has not yet sent to the other hosts.
     pub(in crate::cluster) needs_write: bool,
