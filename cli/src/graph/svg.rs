@@ -1,4 +1,4 @@
-//! Draws hosts, their containers and their networks as an SVG image. `layout-rs` places the boxes and routes the lines.
+//! Draws hosts, their containers and their networks as an SVG image. `layout-rs` places the boxes and routes the edges.
 //! The image has its own background, so that it can be read on light and dark pages.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const MARGIN: f64 = 16.0;
 const SPACE: [f64; 2] = [90.0, 16.0];
 /// The maximum number of characters in a line, which is enough for an IPv6 address.
 const CHARACTERS: usize = 39;
-/// Above this number of boxes, `layout-rs` is told not to minimise line crossings, because that takes too long.
+/// Above this number of boxes, `layout-rs` is told not to minimise edge crossings, because that takes too long.
 const MAX_SORTED_BOXES: usize = 150;
 
 const STYLE: &str = "text{font:12px monospace;fill:#1f2328}.name{font-weight:bold}.problem{fill:#b42318}\
@@ -70,24 +70,24 @@ impl Picture {
             let mut lines = vec![("name", fit(&name, CHARACTERS))];
             interfaces.iter().for_each(|(_, container)| lines.extend(interface_lines(container)));
             let node = self.add_box("container", lines);
-            self.add_line("", host_node, node);
+            self.add_edge("", host_node, node);
             for (network, container) in interfaces {
                 let class = if is_cut_off(network) || !container.problems.is_empty() { "broken" } else { "member" };
-                networks.get(network.name.as_str()).into_iter().for_each(|to| self.add_line(class, node, *to));
+                networks.get(network.name.as_str()).into_iter().for_each(|to| self.add_edge(class, node, *to));
             }
         }
 
         // Draw one summary box for the containers that are not shown individually. If a network has no containers, draw
-        // a line from the host to the network.
+        // an edge from the host to the network.
         for network in &host.networks {
             let Some(&to) = networks.get(network.name.as_str()) else { continue };
             let class = if is_cut_off(network) { "broken" } else { "member" };
             if let Some(more) = network.more_text() {
                 let node = self.add_box("container", vec![("", more)]);
-                self.add_line("", host_node, node);
-                self.add_line(class, node, to);
+                self.add_edge("", host_node, node);
+                self.add_edge(class, node, to);
             } else if network.containers.is_empty() {
-                self.add_line(class, host_node, to);
+                self.add_edge(class, host_node, to);
             }
         }
     }
@@ -104,7 +104,7 @@ impl Picture {
         node
     }
 
-    fn add_line(&mut self, class: &str, from: NodeHandle, to: NodeHandle) {
+    fn add_edge(&mut self, class: &str, from: NodeHandle, to: NodeHandle) {
         self.graph.add_edge(Arrow::simple_with_properties("", class), from, to);
     }
 
@@ -151,7 +151,7 @@ impl Picture {
     }
 }
 
-/// A render backend that collects only the connecting lines, as SVG paths. cnm draws boxes and text itself, because
+/// A render backend that collects only the edges, as SVG paths. cnm draws boxes and text itself, because
 /// `layout-rs` cannot give them CSS classes.
 #[derive(Default)]
 struct Paths(String);

@@ -65,6 +65,7 @@ pub struct HostProbes<'a> {
 impl<'a> HostProbes<'a> {
     /// Installs the temporary nftables chains that report and drop the test packets on the host.
     pub fn start(host: &'a Namespace) -> Result<Self, Error> {
+        // Deleting the tracer's chains makes the kernel drop all packets that wait in an NFQUEUE.
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
                 "a program uses NFQUEUE, and the kernel drops its queued packets after a trace, so cnm sends no \
@@ -73,8 +74,9 @@ impl<'a> HostProbes<'a> {
         }
 
         let id = random();
-        // Collect the byte patterns (signatures) that let the tracer recognise a probe. All probes contain `id`, so
-        // placeholder probes yield the patterns. Skip the patterns for VXLAN packets and for a specific address.
+        // Collect the byte patterns (signatures) that let the tracer recognise a probe. They match `id`, which all
+        // probes share, so one dummy probe per family and protocol yields the patterns for all. Skip the patterns for
+        // VXLAN packets and for a specific address.
         let mut signatures = Vec::new();
         for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
             let any = SocketAddr::new(any, 0);
@@ -258,8 +260,9 @@ impl<'a> HostProbes<'a> {
             error: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // An unexplained loss between two hooks does not prove that real packets are lost. For example, an IPsec policy
-        // drops the injected reply because it is not encrypted, but would accept a real reply.
+        // `Untraced` blames this host for an unexplained loss, whereas `Unknown` leaves the result open. A loss between
+        // two hooks does not prove that real packets are lost. For example, an IPsec policy drops the injected reply
+        // because it is not encrypted, but would accept a real reply.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

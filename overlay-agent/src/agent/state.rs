@@ -66,8 +66,7 @@ enum StateFile {
     Networks,
     /// The configured seeds (hosts to contact first) that are known to have been cluster members.
     Seeds,
-    /// The address ranges that this host has reserved in one network, as a [`SavedClaim`]. ADD reads the file while the
-    /// agent is not running, and `cnm network rm` deletes the file to release the ranges.
+    /// This host's claim (its reservation of host subnets) in one network, as a [`SavedClaim`].
     Claim(Vni),
 }
 
@@ -81,15 +80,14 @@ enum Location {
 /// The content of a file `VNI.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SavedClaim {
-    /// This host's reserved address ranges and network settings, which a restarted agent advertises again.
+    /// This host's claim with the network's settings, which a restarted agent advertises again.
     own: OwnClaim,
-    /// The address ranges and gateways that ADD uses while the agent is not running. `None` until the reservation of a
-    /// range has taken effect.
+    /// The host subnets and gateways that ADD uses while the agent is not running. `None` until the claim takes effect.
     #[serde(rename = "hostParts")]
     host_subnets: Option<HostSubnets>,
-    /// The Unix time at which the reservation of the host subnets expires, unless the agent renews it.
+    /// The Unix time at which the claim expires, unless the agent renews it.
     expires: u64,
-    /// The tunnel address that the plugin reported in its last accepted request.
+    /// The tunnel address, at which this host receives VXLAN packets, from the plugin's last accepted request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
@@ -157,7 +155,7 @@ impl StateDirectory {
         removed
     }
 
-    /// Saves this host's changed reservations of address ranges, and deletes the files of released reservations.
+    /// Saves this host's changed claims, and deletes the files of released claims.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
         let ended: Vec<Vni> = self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
         ended.into_iter().for_each(|vni| self.delete_claim(vni));
@@ -223,7 +221,8 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // `save` also records the error and writes a copy to the fallback directory. Skip it if both are done.
+            // If the write fails again, `save` records the error and writes the fallback copy. Once the error is
+            // recorded and the copy exists, try only the state directory.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {

@@ -1,8 +1,8 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
-//! A host behind NAT cannot be reached at its own address, and another host may have the same private address. So the
-//! other hosts know it by its WireGuard address, as soon as it has an encrypted network and has learned that it is
-//! behind NAT.
+//! A host behind NAT cannot be reached at its underlay address (`addresses.outside`), which is private and may not be
+//! unique. So the host advertises its WireGuard address (`addresses.tunnel`, `is_tunnel_address`) instead, as soon as
+//! it has an encrypted network and has detected the NAT.
 //!
 //! NAT is detected from the agents' handshakes, whose results are in the UDP port's statistics. `translated` maps a
 //! host's advertised address to the different source address of its datagrams. `public_addresses` has the addresses

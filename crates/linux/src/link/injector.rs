@@ -104,8 +104,8 @@ pub(crate) fn is_injector(message: &Message<'_>) -> bool {
     parse(&Message { kind: RTM_NEWLINK, ..*message }).is_some_and(|link| link.name.starts_with(NAME_PREFIX))
 }
 
-/// Creates a veth in `netns` whose peer is in a new network namespace. Returns a packet socket on the peer. Only this
-/// socket keeps the new namespace, and with it the veth, alive.
+/// Creates a veth in a new network namespace, with its peer in `netns`. Returns a packet socket whose frames arrive at
+/// the peer. Only this socket keeps the new namespace, and so the pair, alive.
 fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
     const MAX_MTU: u32 = 65535;
     // unshare(2) moves the calling thread to the new namespace, so it is called in a new thread.

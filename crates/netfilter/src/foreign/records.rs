@@ -3,9 +3,9 @@
 //!
 //! The records are kept in the kernel, so that DEL and GC find the rules without a configuration.
 //!
-//! A record is an empty chain in `inet cnm` whose name describes the rules, such as `accept-cni0-10.1.2.0/24`. Options
-//! follow as a suffix, such as `//outbound`. The record's owners are the networks or endpoints that need the rules.
-//! When the last owner is removed, the record and the rules are deleted.
+//! A record, or *marker chain*, is an empty chain in `inet cnm` whose name describes the rules, such as
+//! `accept-cni0-10.1.2.0/24`. Options follow as a suffix, such as `//outbound`. The record's owners are the networks or
+//! endpoints that need the rules. When the last owner is removed, the record and the rules are deleted.
 
 use std::slice::Iter;
 
@@ -47,8 +47,8 @@ const PUBLISHED: &str = "published";
 /// outbound, go after the administrator's explicit rules.
 const LAST: &str = "last";
 
-/// Returns the empty marker chain for [`Intent::AcceptRouted`](model::Intent). The chain's name records that `subnet`
-/// needs accept rules in other programs' firewalls.
+/// Returns the marker chain for a routed subnet ([`Intent::AcceptRouted`](model::Intent)). Its accept rules go after
+/// the administrator's explicit rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
     SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
@@ -64,6 +64,8 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let device = Some(chain.device.clone()).filter(|device| !device.is_empty());
     let inbound =
         if chain.kind.prefix == ACCEPT_ALL.prefix { InboundConnections::All } else { InboundConnections::Redirected };
+    // List the chain names that could store this subnet's `acceptPublishedPorts`, each with the value that it stands
+    // for. `with_settings` asks the kernel which of these chains exist.
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();

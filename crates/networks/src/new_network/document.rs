@@ -78,8 +78,8 @@ impl Conflist {
         NetworkConfig::from_saved(&self.to_bytes(), config_dir)
     }
 
-    /// Whether two conflists have the same plugins with the same settings. For `host-local`, a missing `ipam.args`
-    /// counts as `{"stableAddresses": true}`.
+    /// Whether two conflists have the same plugins with the same settings. Ignores that only one of them may have the
+    /// `ipam.args` that `mark_created_by_cnm` adds: `{"stableAddresses": true}`.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
         let mut lists = [self.clone(), other.clone()];
         lists.iter_mut().for_each(Self::enable_stable_addresses);

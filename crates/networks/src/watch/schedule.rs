@@ -8,21 +8,20 @@ use std::time::{Duration, Instant};
 
 use super::events::Extent;
 
-/// A repair waits until no notification has come for this time: programs change the firewall in several steps.
+/// A round waits until no event has come for this time: programs change the firewall in several steps.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// The longest time that a repair waits for notifications to stop.
+/// The longest time that a round waits for events to stop.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// The minimum time from the start of a successful repair to the watcher's next check. It limits the CPU time that the
+/// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// The initial delay before the watcher reacts again to a kind of event after which it found nothing to repair. The
-/// delay doubles each time that this happens.
+/// The first back-off: after a round that repairs nothing, the kind of event that started the round cannot start
+/// another for this time. Each further such round doubles the back-off.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
-/// The longest delay before the watcher reacts to a recurring event after which it finds nothing to repair. If checking
-/// the containers is slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
+/// The longest back-off. If rounds are slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);
-/// Keeps needless checks at about 2 % of the time. If an event keeps triggering checks that find nothing to repair, the
-/// pause between them may grow to this multiple of their duration.
+/// A back-off may grow to this multiple of a round's duration, so that rounds that repair nothing take about 2 % of the
+/// time.
 const BACK_OFF_PER_ROUND_DURATION: u32 = 50;
 /// How often one container of each network is checked even without an event. This finds changes by the legacy iptables,
 /// which sends no notifications.
@@ -43,7 +42,7 @@ pub(super) enum RoundOutcome {
 
 /// Delays the watcher's reaction to a kind of event, like `nft changed the firewall`, that was harmless last time.
 struct BackOff {
-    /// When the watcher last finished the checks that this kind of event had triggered.
+    /// The end of the last round that handled this kind of event.
     since: Instant,
     pause: Duration,
 }
@@ -53,7 +52,7 @@ pub(super) struct Schedule {
     /// The kinds of events that occurred since the last round, each with the time of its first occurrence.
     events: BTreeMap<String, Instant>,
     last_event: Instant,
-    /// The current delay for each kind of event that has recently triggered checks without leading to a repair.
+    /// The back-off for each kind of event whose last round repaired nothing.
     back_offs: BTreeMap<String, BackOff>,
     next_sample_check: Instant,
     pub(super) next_full_check: Instant,
@@ -112,10 +111,9 @@ impl Schedule {
         }
     }
 
-    /// Clears the events that a pass of checks has handled.
+    /// Clears the events that a round has handled.
     ///
-    /// If the checks led to no repair, the watcher waits longer after the next event of the same kind. After a repair
-    /// or a skipped pass, that delay is reset.
+    /// With `NothingRepaired`, the back-off for each kind of these events begins or doubles. Any other outcome ends it.
     pub(super) fn end_round(&mut self, start: Instant, end: Instant, outcome: RoundOutcome) {
         // Forget the back-off for a kind of event that has not occurred for a while.
         self.back_offs.retain(|_, back_off| start < back_off.since + back_off.pause * 2 + BACK_OFF_LIMIT);

@@ -1,8 +1,9 @@
-//! Runs whole agents in one thread and in virtual time, on hosts whose kernels and network are in memory.
+//! Runs whole agents in one thread and in virtual time, on hosts whose kernels and LAN are in memory.
 //!
 //! Only [`Machine`](super::machine::Machine) is replaced: the agents have their real main loops, timers, gossip,
 //! probes and state files. A test changes the kernels as ADD and DEL do, sends the requests of `cnm`, and looks at the
-//! tables. The hosts have IPv4, and neither WireGuard nor ingress rules.
+//! *tables* that each agent writes: FDB and neighbour entries, allowed VXLAN senders and DNS names. The hosts have
+//! IPv4, and neither WireGuard nor ingress rules.
 
 mod kernel;
 mod machine;
@@ -179,7 +180,7 @@ impl Simulation {
         self.names[host] = Names::default();
     }
 
-    /// Splits the network in two: the hosts for which `is_apart` is true, and the rest. Replaces any earlier partition.
+    /// Splits the LAN in two: the hosts for which `is_apart` is true, and the rest. Replaces any earlier partition.
     pub(super) fn partition(&self, is_apart: impl Fn(usize) -> bool) {
         for one in 0..self.kernels.len() {
             for other in 0..one {

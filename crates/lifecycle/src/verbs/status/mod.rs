@@ -251,10 +251,11 @@ fn check_parent(
 ) -> Result<(), Error> {
     let is_missing = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.is_none();
     if is_missing && let Some(vlan) = created_as {
-        // ADD creates the VLAN interface with the MTU of its parent, and cannot bring it up while the parent is down.
+        // The missing parent is a VLAN interface, such as `eth0.100` on the trunk `eth0`. ADD creates it with the
+        // trunk's MTU, and cannot bring it up while the trunk is down.
         check_kernel_features(kernel, KernelFeature::of_link(&vlan.kind))?;
-        let parent = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
-        return check_mtu(mtu, parent.mtu).and_then(|()| refuse_down(&parent)).map_err(not_available);
+        let trunk = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
+        return check_mtu(mtu, trunk.mtu).and_then(|()| refuse_down(&trunk)).map_err(not_available);
     }
 
     let parent = find_parent(kernel, name)?;

@@ -1,7 +1,7 @@
 //! Builds the chains that load-balance the connections to an ingress port: a port that all hosts of an overlay publish.
 //!
-//! A chain has one DNAT rule per family, which lists the containers. A hash of the client's address and port selects a
-//! container. So a connection keeps its container even after `conntrack --flush`.
+//! A chain has one DNAT rule per family, which lists the containers in an anonymous set. A hash of the client's address
+//! and port selects a container. So a connection keeps its container even after `conntrack --flush`.
 //!
 //! Consecutive ports with the same containers share a chain. This keeps the number of anonymous sets low: the kernel
 //! scans all sets of a table whenever one is created.
@@ -145,17 +145,17 @@ impl PortChain<'_> {
     /// Returns the load-balancing rule `dnat to jhash ip saddr . th sport mod <slots> map <set>`. For a port range,
     /// `set` yields only the address, and the rule looks the container port up in [`TARGET_PORTS`].
     fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
-        let address = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
+        let address_len = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
         let select = Rule::default().family(family).l4proto(self.protocol.number()).then([
             Expression::Load(Selector::saddr(family), FIRST_REGISTER),
-            Expression::Load(Selector::SPORT, register(address)),
-            Expression::Hash { length: (address + DataType::Port.length()) as u32, modulus: slots },
+            Expression::Load(Selector::SPORT, register(address_len)),
+            Expression::Hash { length: (address_len + DataType::Port.length()) as u32, modulus: slots },
             Expression::Lookup(set),
         ]);
         let target_port = [
-            Expression::Load(Selector::L4PROTO, register(address)),
-            Expression::Load(Selector::DPORT, register(address + DataType::Protocol.length())),
-            Expression::Map(&TARGET_PORTS, register(address)),
+            Expression::Load(Selector::L4PROTO, register(address_len)),
+            Expression::Load(Selector::DPORT, register(address_len + DataType::Protocol.length())),
+            Expression::Map(&TARGET_PORTS, register(address_len)),
         ];
         let select = if self.is_range() { select.then(target_port) } else { select };
         select.then([Expression::Dnat { family }]).comment("the containers that publish the port")

@@ -38,6 +38,7 @@ pub(super) fn explain(
     to: SocketAddr,
 ) -> Result<CutOff, Error> {
     let family = Family::of(subnet.addr());
+    // The trace cannot see the rules of `iptables-legacy`. So if `cause` names no rule, assume iptables' table.
     let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
     let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
     let is_forbidden =
@@ -65,6 +66,7 @@ pub(super) fn explain(
 
     match cause.rule.as_deref() {
         _ if !is_by_default => {}
+        // An untouched table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_untouched_table(family)? => {
             let reason = if is_forbidden { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
