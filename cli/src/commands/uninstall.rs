@@ -83,12 +83,15 @@ fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String
         .collect()
 }
 
-/// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. If cnm came from
-/// a package, the package manager restores the plugins instead. A container is *handed over* if the restored plugins
-/// can disconnect it without cnm.
+/// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. A container is
+/// *handed over* if the restored plugins can disconnect it without cnm.
+///
+/// cnm's Debian and RPM packages run this command just before they are removed. In that case, `installation.exists()`
+/// is false, and the package manager restores the plugins.
 fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> Result<Output, Error> {
     // Restore the plugins first, so that cnm's plugins connect no further container.
     let restored = installation.restore_plugins()?;
+    // The directory from which the package manager is about to delete cnm's plugins.
     let packaged_dir = if installation.exists() {
         None
     } else {

@@ -1,7 +1,8 @@
 //! Reads the names of local containers, and writes the names of remote containers, on behalf of `overlay-agent`.
 //!
-//! A network has one file per remote host, so that a change writes only a few lines. These files need no lock, because
-//! only `overlay-agent` writes them. The lines have the format of [`NetworkFile`](crate::NetworkFile).
+//! A network's main file lists the local containers. The network also has one file per remote host, so that a change
+//! writes only a few lines. The hosts' files need no lock, because only `overlay-agent` writes them.
+//! Their lines have the format of [`NetworkFile`](crate::NetworkFile).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,7 +24,7 @@ impl Directory {
     }
 
     /// Replaces all remote containers of a network with `entries`. A host's existing entries stay if `keeps` returns
-    /// true for its tunnel address.
+    /// true for the host's tunnel address.
     pub fn set_remote(
         &self,
         network: &str,

@@ -38,12 +38,12 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     if Path::new("/sys/module").join(module).exists() {
         return Ok(true);
     }
-    let is_loaded_by = |name: &str| modprobe_would_load(name) || !has_module_list();
+    let is_loadable = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
         // `exist_only_of_kind` is the filtered link dump: it is true if the kernel already knows the kind.
         // `rtnl-link-<kind>` is the module alias that the kernel passes to modprobe(8) for a kind of link.
-        Some(kind) => Ok(link::exist_only_of_kind(sockets, kind)? || is_loaded_by(&format!("rtnl-link-{kind}"))),
-        None => Ok(is_loaded_by(module)),
+        Some(kind) => Ok(link::exist_only_of_kind(sockets, kind)? || is_loadable(&format!("rtnl-link-{kind}"))),
+        None => Ok(is_loadable(module)),
     }
 }
 

@@ -25,7 +25,7 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub struct Translator {
     ruleset: Ruleset,
-    /// The selector of each address set in `ruleset.members`, such as "pods with the label `app=web`".
+    /// The selector of each group in `ruleset.members`, such as "pods with the label `app=web`".
     groups: BTreeMap<Condition, Group>,
 }
 
@@ -77,7 +77,7 @@ impl Translator {
     }
 
     /// Computes what each local pod may send and receive, and stores that in `ruleset.filters`, which must be empty.
-    /// Also computes the contents of each new address set to which these filters refer.
+    /// Also computes the members of each new group to which these filters refer.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
         // Pods that are selected by the same policies share a filter.
@@ -121,6 +121,7 @@ fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
     match group {
         Group::Gateways(_) => addresses.extend(cluster.gateways.keys()),
         Group::Pods(selector) | Group::NamedPort(selector, _) => {
+            // The API may not list a local pod's addresses yet. So take all local addresses: `members_in` filters them.
             addresses.extend(cluster.local_addresses.keys());
             for (name, namespace) in &cluster.namespaces {
                 if selector.matches_namespace(name, namespace.labels.as_ref()) {

@@ -67,8 +67,10 @@ impl Identity {
     }
 }
 
-/// Whether a runtime's request for an address was anonymous. When cnm's Docker driver must guess which container is
-/// starting, it gives back only addresses from anonymous requests.
+/// How a runtime has requested an address.
+///
+/// Docker before version 29 does not say which container needs an address, so cnm's Docker driver may have to guess. A
+/// wrong guess gives one container's address to another, so the driver guesses only among `Anonymous` holders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// The runtime has identified the container.
@@ -87,7 +89,7 @@ pub struct Holder {
     pub address: IpAddr,
     /// The container's id and name.
     pub identity: Identity,
-    /// Whether the runtime requested this address anonymously, that is, without specifying a container or an address.
+    /// How the runtime has requested this address.
     pub request_kind: RequestKind,
     is_released: bool,
 }

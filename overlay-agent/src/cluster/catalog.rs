@@ -16,8 +16,8 @@ use crate::host::HostId;
 
 /// The maximum number of removed networks that the catalog remembers. These entries do not expire with time.
 const MAX_REMOVALS: usize = 500;
-/// How many seconds a host needs to notice that another host is cut off. A removal spares the copies of a network that
-/// were created in this time before it, because the removing host may not have heard of them.
+/// Seconds until a host notices that another is unreachable. A host that created a network at most this long before
+/// the removal may be missing from `Removal::exempt`, but counts as exempt.
 const DETECTION_TIME: u64 = 2;
 
 /// The latest definition or removal of each network, by the network's name.
@@ -43,7 +43,7 @@ pub(super) struct Entry {
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.
     pub(super) network: OverlayDefinition,
-    /// The hosts that may still have had the network when it was removed. For 30 days, they may undo the removal.
+    /// The hosts that had the network or were unreachable. For 30 days, they may undo the removal by an `Edit::Join`.
     pub(super) exempt: BTreeSet<HostId>,
 }
 
@@ -57,7 +57,7 @@ pub(super) enum Edit {
 }
 
 impl Entry {
-    /// Returns the network's settings if `network create` of 0.4.0 or later wrote them. Other entries may be stale.
+    /// Returns the settings, unless they may be stale: not from `network create`, or saved by 0.3.0 (no `written`).
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
@@ -104,7 +104,7 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): when a host with that version joins, its existing networks (which have no `version`) get
+            // COMPAT(0.3.0): when a host with that version enters the cluster, its networks without `version` get
             // the highest revision. They must not overwrite the cluster's settings, so copy only the revision. With
             // equal revisions, this host's entry wins.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());

@@ -38,7 +38,7 @@ const SIZES: u16 = 8;
 /// The size of the first probe.
 const MIN_SIZE: u16 = 80;
 /// The size of the small control probe that follows each batch of MTU probes. Its response shows that the other agent
-/// still answers, so larger probes were lost because of their size. A probe over IPv6 needs at least 69 bytes.
+/// still answers, so larger probes were lost because of their size. Must be at least 69, an unpadded IPv6 probe.
 const CONTROL_SIZE: u16 = MIN_SIZE - 1;
 /// The largest MTU that is tried.
 pub(crate) const MAX_MTU: u16 = 9216;
@@ -174,7 +174,7 @@ async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
 
 /// Tests all `targets` at once, and returns the results in the same order. A result is `None` if this process lacks the
 /// capability `CAP_NET_RAW`, or got too little CPU time.
-pub(crate) async fn test(sockets: &dyn ProbeSockets, port: &Port, targets: &[PortTarget]) -> Vec<Option<TestedPort>> {
+pub(crate) async fn test(sockets: &dyn ProbeSockets, gossip: &Port, targets: &[PortTarget]) -> Vec<Option<TestedPort>> {
     if targets.is_empty() {
         return Vec::new();
     }
@@ -205,10 +205,10 @@ pub(crate) async fn test(sockets: &dyn ProbeSockets, port: &Port, targets: &[Por
     for ((&PortTarget { address, agent }, responses), target) in targets.iter().zip(receivers).zip(0..) {
         let probe = Probe { test, target, size: 0, is_response: false };
         let path = sockets.open_udp(address.ip()).map(|socket| Path { socket, address, probe, responses });
-        let port = port.clone();
+        let gossip = gossip.clone();
         running.push(tokio::spawn(async move {
             let Ok(path) = path else { return Some(closed(address)) };
-            path.test(&port, agent).await
+            path.test(&gossip, agent).await
         }));
     }
     let mut results = Vec::new();
@@ -233,8 +233,8 @@ struct Path {
 }
 
 impl Path {
-    /// Tests whether the port is open, and measures the path MTU. `agent` is the address of the other host's agent.
-    async fn test(mut self, port: &Port, agent: SocketAddr) -> Option<TestedPort> {
+    /// Tests the VXLAN port and its path MTU. Through `gossip`, asks the other host's `agent` to answer the probes.
+    async fn test(mut self, gossip: &Port, agent: SocketAddr) -> Option<TestedPort> {
         let start = Instant::now();
         let address = self.address;
         if self.socket.connect(address).await.is_err() {
@@ -247,7 +247,7 @@ impl Path {
             if start.elapsed() > OPEN_TIME {
                 return (sent.len() >= MIN_PROBES).then(|| closed(address));
             }
-            port.request_port_test(agent, self.probe.test);
+            gossip.request_port_test(agent, self.probe.test);
             let size = MIN_SIZE + sent.len() as u16;
             sent.push(Instant::now());
             self.send(size).await;

@@ -1,7 +1,8 @@
 //! Errors with advice, for links that cannot be created and for existing links that cannot be used.
 //!
 //! A *shared* link serves all endpoints of a network, like its bridge. In the messages, "master" is the configuration
-//! key for the parent interface of a macvlan or ipvlan.
+//! key for the parent interface of a macvlan or ipvlan. The field `Link::master` has the kernel's meaning instead: the
+//! bridge, bond or VRF that a link is in.
 
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
@@ -56,7 +57,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
     let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
     let parent_index = session.link(Netns::Host, parent).ok().flatten().map_or(0, |link| link.index);
     let has_id = |link: &Link| link.kind == spec.kind && link.parent == parent_index && link.parent_netns.is_none();
-    // The master index 0 selects all links.
+    // The index 0 selects all links, instead of one bridge's ports.
     match session.kernel.links(Netns::Host, 0).ok().and_then(|links| links.into_iter().find(has_id)) {
         Some(link) => {
             Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
@@ -135,7 +136,10 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
     if sibling.is_a(kind) { passthru_conflict(kind, parent, &sibling) } else { Some(other_use(kind, &parent.name)) }
 }
 
-/// Returns the error for a parent that is a bridge port, or would have both macvlans and ipvlans.
+/// Returns the error for a parent that is in a bridge, or already has an ipvlan when a macvlan is wanted (or the
+/// reverse).
+///
+/// In the message, "parent" and "master" both mean this interface.
 fn other_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let (this, other) = if kind == "macvlan" { ("a macvlan", "an ipvlan") } else { ("an ipvlan", "a macvlan") };
@@ -217,6 +221,7 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
 /// If cnm has created `link` for a network other than `network`, returns a phrase that describes the other network in
 /// an error message.
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
+    // cnm marks a shared link by a link group, and then by an alias. If ADD was killed in between, the alias is empty.
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());
     }

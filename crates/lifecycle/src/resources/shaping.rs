@@ -2,7 +2,7 @@
 //!
 //! A queueing discipline (qdisc) can only delay outgoing packets. Traffic to the sandbox leaves through the host-side
 //! veth, so a qdisc on that veth limits it. Traffic from the sandbox is incoming on that veth, so it is redirected to
-//! an ifb device and limited by the ifb device's qdisc.
+//! an ifb device and limited by the ifb device's qdisc. In this file, `port` is the host-side veth.
 
 mod compare;
 mod ifb;

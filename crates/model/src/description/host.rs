@@ -1,4 +1,4 @@
-//! The trait [`Host`]: what drivers may ask the host's kernel while they describe a network.
+//! The trait [`Host`]: what a plugin may ask the host's kernel while it works out which links and routes it needs.
 
 use std::cell::RefCell;
 use std::net::IpAddr;
@@ -24,8 +24,10 @@ pub trait Host {
     /// Returns the route by which packets to the address `to` leave the host; `None` if there is no route.
     fn route_to(&self, to: IpAddr) -> Result<Option<RouteLookup>, KernelError>;
 
-    /// Returns the link of the first default route, IPv4 before IPv6; `None` if there is none. A macvlan's parent may
-    /// be in the sandbox, so `netns` says where to look.
+    /// Returns the link of the first default route, IPv4 before IPv6; `None` if there is none.
+    ///
+    /// This link is the default parent of a macvlan or ipvlan. With their key `linkInContainer`, the parent is in the
+    /// sandbox, so `netns` says where to look.
     fn default_link(&self, netns: Netns) -> Result<Option<Link>, KernelError>;
 
     /// Lists the default routes of the host ([`Kernel::default_routes`]).

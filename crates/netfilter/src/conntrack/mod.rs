@@ -5,6 +5,8 @@
 //!
 //! An ingress port is a port that all hosts of an overlay publish and load-balance between the overlay's containers. A
 //! host reaches a container on another host by DNAT to an alias, the container's ingress address.
+//!
+//! A `Flow` is a conntrack entry: `to` is its destination before DNAT, and `reply_source` its destination after DNAT.
 
 mod socket;
 
@@ -54,9 +56,8 @@ pub(crate) fn delete_misdirected(
 /// Deletes connections that were redirected to ports which are no longer published.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete(deleted, &mut |redirection, flow| {
-        // `reply_source` is the destination after DNAT, and `to` is the address before DNAT. Return true (delete) if
-        // the connection was redirected to the container. If both addresses are equal, the client has addressed the
-        // container directly, and the connection stays.
+        // Return true (delete) if the connection was redirected to the container. If `to` and `reply_source` have the
+        // same address, the client has addressed the container directly, and the connection stays.
         Ok(redirection.target == flow.reply_source && flow.to != flow.reply_source.0)
     })
 }

@@ -111,8 +111,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Gives each subnet without a `hostPrefix` the default value. `hostPrefix` is the prefix length of the address range
-/// that each host gets.
+/// Gives each subnet without a `hostPrefix` the default value. `hostPrefix` is the prefix length of the host subnets.
 ///
 /// Does nothing for a network from a hand-written file, or from a version before 0.3.0.
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
@@ -125,7 +124,7 @@ fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     network
 }
 
-/// Releases this host's address ranges in a removed overlay, and reports the removal to the cluster. Returns whether
+/// Releases this host's host subnets in a removed overlay, and reports the removal to the cluster. Returns whether
 /// other hosts may still have the overlay.
 pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     agent_files::delete_claim(name);
@@ -138,8 +137,8 @@ pub(crate) fn forget(runtime: &Runtime, name: &str) -> bool {
     response.map_or(true, |response| response.network.is_some())
 }
 
-/// Whether this host has reserved address ranges (host subnets) in an overlay. The reservation can outlive the
-/// network's configuration file.
+/// Whether this host has claimed host subnets in an overlay. The claim can outlive the network's
+/// configuration file.
 pub fn is_claimed(name: &str) -> bool {
     agent_files::claimed_networks().any(|claimed| claimed == name)
 }
@@ -171,6 +170,7 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
 /// Copies each setting that the user has not chosen in `new` from the existing overlay `network`.
 pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
+    // A `hostPrefix` that differs from the default, if the overlay has one.
     let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {

@@ -50,7 +50,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
         ["ready"] => files::check_ready(),
         ["alive"] => files::check_alive(),
         // COMPAT(0.2.0): that release's DaemonSet has two containers, which call the subcommands `agent` and `network`.
-        // The subcommand `run` needs `agent`, too: it starts it as a child process in the mode `overlay`.
+        // `agent` has a second use: in the mode `overlay`, `run` starts `cnm-kubernetes agent` as a child process.
         ["agent"] => overlay::agent::run(&settings()?).await,
         ["network"] => {
             prepare()?;
