@@ -8,8 +8,8 @@ use crate::{Link, LinkKind, LinkSpec};
 /// Ignores settings that the description leaves to the kernel, and settings that the kernel or later plugins may
 /// change, like the MTU of a bridge.
 ///
-/// `attached_to` is the index of the wanted parent or bridge ([`LinkSpec::attached_to`]), or 0 if the index is not
-/// known.
+/// `attached_to` is the index of the link `want.parent`, or else of the bridge `want.master`
+/// ([`LinkSpec::attached_to`]). It is 0 if the index is not known.
 ///
 /// # Errors
 /// The first difference, as the end of a sentence: `has MTU 1500, not 1450`.

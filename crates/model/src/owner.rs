@@ -5,7 +5,8 @@
 //! computed from the three values, so no state file is needed.
 //!
 //! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`), and an *alias* is a
-//! link's free-form description (`ip link set eth0 alias TEXT`).
+//! link's free-form description (`ip link set eth0 alias TEXT`). An *endpoint* is the link of one attachment, such as
+//! a container's veth.
 
 use std::fmt;
 
@@ -338,7 +339,8 @@ impl OwnerTag {
     /// Like `shared_comment`, returns the firewall comment for an object of the whole `network`, but includes a hash of
     /// the string `of`.
     ///
-    /// For an overlay, `of` is the list of hosts that may send VXLAN packets, or the name of the control plane.
+    /// For an overlay, `of` lists the hosts that may send VXLAN packets, so that ADD can compare one hash instead of
+    /// each host. If a control plane such as `overlay-agent` finds the hosts, `of` is the control plane's name.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)

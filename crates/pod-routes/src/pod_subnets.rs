@@ -1,4 +1,5 @@
-//! Keeps packets for pods from leaving unencrypted by the default route while the route to their node is missing.
+//! Keeps packets for pods from leaving by the default route while the route to their node is missing. In the mode
+//! `wireguard`, such packets would bypass the encryption.
 //!
 //! An `unreachable` route for the whole `--cluster-cidr` would do that, but the Kubernetes API does not report this
 //! range. So cnm approximates the range by *pod subnets*: a few subnets that contain the `podCIDRs` of all present and
@@ -48,8 +49,8 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
             // A podCIDR that overlaps the nodes' own networks gets no `unreachable` route, which would cut machines
             // off. The exception is a podCIDR inside a larger LAN, if its node runs cnm: those addresses are routed to
             // that node anyway.
-            let is_routed = node.advertisement.is_some();
-            let conflict = if is_routed { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
+            let runs_cnm = node.advertisement.is_some();
+            let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {
                 subnets.push(pod_cidr.trunc());
             }

@@ -61,7 +61,9 @@ struct LeaseTarget {
     path: String,
     netns: File,
     inode: u64,
+    /// The DHCP options that the client sends in each message.
     sent: Options,
+    /// The metric of the lease's routes.
     priority: u32,
 }
 

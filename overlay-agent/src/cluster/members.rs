@@ -58,8 +58,8 @@ pub struct Members {
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(crate) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// The last settings of each network that was removed on this host. They decide whether this host may create the
-    /// network again with other settings.
+    /// The last settings of each network that was removed on this host. If they are compatible with the cluster's
+    /// settings, this host may change the cluster's settings by creating the network again.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
@@ -68,7 +68,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Starts the membership gossip (instance 0), and contacts the seeds. `wake` is notified when another host changes.
+    /// Starts the membership gossip (`Instance` number 0) and contacts the seeds. Changes of other hosts notify `wake`.
     pub(super) async fn start(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
@@ -148,8 +148,8 @@ impl Members {
 
     /// Updates the long-term list of hosts from the live hosts, and from the absent hosts that they advertise.
     ///
-    /// Gossip soon forgets an absent host, so the live host with the lowest id advertises such hosts on their
-    /// behalf. Returns whether the list that this host must advertise has changed.
+    /// Gossip soon forgets an absent host, so the live host with the lowest id advertises absent hosts, and removals of
+    /// hosts (`cnm cluster rm`). Returns whether the list that this host must advertise has changed.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
@@ -220,8 +220,8 @@ impl Members {
     /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether anything
     /// was forgotten.
     ///
-    /// A host may still answer pings at its previous address. That address is forgotten only when `is_complete` says
-    /// that all endpoints have arrived from the new address, so that its containers stay connected.
+    /// A previous address may still answer pings, and then never counts as down. To keep the host's containers
+    /// connected, it is forgotten only when all endpoints have arrived from the new address (`is_complete`).
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -243,8 +243,8 @@ impl Members {
             return;
         }
 
-        // Contact a host that has been down for more than a day only if no other host is reachable: its address may
-        // belong to an unrelated machine by now.
+        // Contact a host that has been down for more than a day (`LISTED`) only if no other host is reachable: its
+        // address may belong to an unrelated machine by now.
         let is_wanted = |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < LISTED;
         let absent = self.known.iter().filter(|host| is_wanted(host) && !self.replicas.is_alive(host.address));
         let mut absent: Vec<SocketAddr> = absent.map(|host| host.address).collect();

@@ -8,8 +8,8 @@ use crate::{Host, KernelError, LinkName, Owner};
 /// Returns whether one of cnm's plugins has created the container's interface, judging by the host-side veth's name in
 /// `prevResult`.
 ///
-/// Only then may chained plugins share firewall rules between containers. The plugin that has created the interfaces
-/// must delete the shared rules with the network's last endpoint, and other projects' plugins do not.
+/// Only then may a chained plugin create one firewall rule for all containers of the network. cnm's main plugins, such
+/// as `bridge`, delete such rules with the network's last container; other projects' plugins do not.
 #[must_use]
 pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
     let port = owner.host_link();
@@ -18,11 +18,11 @@ pub fn is_attached_by_cnm(previous: &AddResult, owner: &Owner) -> bool {
 
 /// Returns the name of the interface by which the host reaches the container's addresses; `None` if there is none.
 ///
-/// cnm's drivers list this interface first in `prevResult`. The exception is a bridge network in a VLAN, whose gateway
-/// interface `<bridge>.<vlan>` comes later in the list.
+/// cnm's main plugins list this interface first in `prevResult`. The exception is a bridge network in a VLAN, whose
+/// gateway interface `<bridge>.<vlan>` comes later in the list.
 ///
-/// For other drivers, the host's route to the container selects the interface. A host that is not the gateway has no
-/// direct route; the result is then the first host interface in `prevResult`.
+/// With other projects' plugins, the host's route to the container selects the interface. A host that is not the
+/// gateway has no direct route; the result is then the first host interface in `prevResult`.
 pub fn host_device(previous: &AddResult, owner: &Owner, host: &dyn Host) -> Result<Option<String>, KernelError> {
     let mut host_interfaces = previous.interfaces.iter().filter(|interface| is_on_host(interface));
     let Some(first) = host_interfaces.next().map(|interface| &interface.name) else {

@@ -23,7 +23,8 @@ const DIRECTORY: &str = "/var/lib/cnm/docker";
 /// The metric of the overlay's default route. It is high, so that a container prefers the default route through the
 /// interface that Docker itself adds.
 const METRIC: &str = "4096";
-/// The capability that tells `dnsname` that a container uses Docker's embedded DNS server.
+/// The capability that tells `dnsname` that Docker's embedded DNS server occupies 127.0.0.11 in a container. cnm's
+/// resolver then answers only at the gateway address and at 169.254.53.53.
 pub const GATEWAY_ONLY: &str = "gatewayOnly";
 /// The capability that tells `vxlan-overlay` that a container has switched IPv6 off.
 pub const IPV4_ONLY: &str = "ipv4Only";

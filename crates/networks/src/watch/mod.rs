@@ -90,7 +90,7 @@ struct Watcher<'a> {
     suspicion: Suspicion,
     failures: Failures,
     known_attachments: KnownAttachments,
-    /// When the watcher last began checks because an event suggested that rules or links were damaged.
+    /// The start time of the last round whose events suggested that rules or links were damaged.
     last_damage: Option<Instant>,
     /// Whether newly connected containers are checked, because their ADD may have been running while another program
     /// deleted rules or links.
@@ -138,7 +138,8 @@ impl<'a> Watcher<'a> {
         if suspicion.has_link_improved {
             self.failures.retry_soon();
         }
-        // Uplinks belong to the whole host, so leave them alone if only one network is watched.
+        // cnm enables IPv6 forwarding, which makes a new uplink ignore router advertisements. Correct that only if all
+        // networks are watched, because uplinks belong to the whole host.
         if self.network.is_none() && (suspicion.has_link_improved || self.is_first_round) {
             accept_router_advertisements();
         }

@@ -1,7 +1,7 @@
 //! Explains the loss of a packet between two network namespaces, or after it has left the host.
 //!
 //! The trace sees a packet only in netfilter hooks; each sighting is a `Hop`. A link drops packets without any trace
-//! event, so the cause is inferred from the state of the links, bridge ports and neighbour entries after the last hop.
+//! event, so the cause is inferred from the links, bridge ports and neighbour entries after the last sighting.
 
 use std::net::IpAddr;
 
@@ -25,6 +25,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let headers = last.checkpoint.headers;
     let routed = routing::last_routed(path);
     let sender = routed.and_then(|hop| Some((hop.namespace, hop.namespace.links.get(&hop.checkpoint.output)?)));
+    // `next_hop` is an IP address, not a `Hop`: the route's gateway, or else the destination.
     let next_hop = routed.map_or(Ok(Some(headers.destination.ip())), routing::next_hop)?;
     let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
 
@@ -47,7 +48,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // If the next hop is traced, too, or the packet was not on its way out, the trace should have seen it again.
+    // The trace should have seen the packet again if `receiver` is in a traced namespace, or if the packet was not on
+    // its way out.
     if receiver.is_some() || !last.is_leaving() {
         let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
         return Ok(Cause::new(CauseKind::Untraced, text).with_advice(
@@ -118,7 +120,7 @@ fn has_gateway_address(host: &Namespace, link: &Link) -> bool {
     host.addresses.iter().any(|(index, address)| *index == link.index && global.contains(&address.addr()))
 }
 
-/// Checks that the sender knows the MAC address of its next hop. `receiver` is the interface with that IP address.
+/// Checks that the sender knows the MAC address of `next_hop`. `receiver` is the interface with that IP address.
 fn examine_neighbour(
     (namespace, link): Interface<'_>,
     next_hop: IpAddr,

@@ -63,8 +63,9 @@ impl Pods {
                 // Neither the link's name nor its alias shows that cnm created it. It may belong to another project's
                 // plugin, so leave it alone.
             } else if endpoint.netns_state != NetnsState::Exists {
-                // The pod is still in use, but its network namespace is not visible from cnm's container. So
-                // `cnm repair --watch` cannot restore the pod's host ports if another program deletes their rules.
+                // The pod is still in use, but its network namespace is not visible from cnm's container. That
+                // container also runs `cnm repair --watch`, which needs the namespace to restore deleted host port
+                // rules.
                 hidden.push(format!("{pod} in {}", attachment.netns));
             } else if endpoint.is_renamed(&attachment.ifname) {
                 // The pod has renamed its interface, as KubeVirt does. Such a pod manages the interface itself, so

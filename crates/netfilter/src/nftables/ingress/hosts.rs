@@ -20,8 +20,9 @@ use crate::wire::{
 
 /// The map that sends a container's response back to the host that has forwarded the client's connection.
 ///
-/// Each host forwards to containers under its own range of alias addresses, so a response's source address identifies
-/// the host. The key is the overlay's link group and that range. The value is the host's MAC address in the overlay.
+/// Each host has its own range of ingress addresses, so a response's source address identifies the host. The key is the
+/// link group (`IFLA_GROUP`) that all veths of the overlay share, and that range. The value is the host's MAC address
+/// in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 

@@ -53,7 +53,7 @@ impl Prober<'_> {
     /// result. If all packets are dropped, records the first packet's result.
     fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
         let Some((_, first_client)) = clients.first() else { return Ok(()) };
-        let mut first_closed = None;
+        let mut first_dropped = None;
         for stranger in find_strangers(self.host, Family::of(first_client.gateway)) {
             for client in clients {
                 let connection = self.probe_container(client, stranger)?;
@@ -61,21 +61,22 @@ impl Prober<'_> {
                     self.results.outbound.push(connection);
                     return Ok(());
                 }
-                first_closed.get_or_insert(connection);
+                first_dropped.get_or_insert(connection);
             }
         }
 
-        if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_closed {
+        if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
             // If the container or the host has no default route, the network may be isolated on purpose. Then report it
-            // only if a firewall chain's policy or catch-all rule has dropped the test packet (`is_by_default`).
+            // only if a firewall chain's policy or catch-all rule has dropped the test packet (`is_by_default`). On a
+            // host without a default route, `to` is a LAN address instead of one of the `INTERNET` addresses.
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
             // A drop by a Kubernetes NetworkPolicy is intended.
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
         }
-        self.results.outbound.extend(first_closed);
+        self.results.outbound.extend(first_dropped);
         Ok(())
     }
 
