@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-/// Identifies a client for the limits. On a gateway's socket, it is the query's source address. On a sandbox's socket,
-/// it is `None`: the whole sandbox is one client, because it could evade the limits by varying its source address.
+/// Identifies a client of one of the resolver's sockets.
+///
+/// - A socket at a network's gateway address serves many containers, so the client is the query's source address.
+/// - A socket inside a sandbox has one client, `None`, so that varying the source address does not evade the limits.
 pub(crate) type Client = Option<IpAddr>;
 
 /// Counts each client's concurrent queries or connections, and limits them to `max`.

@@ -32,8 +32,8 @@ pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
-/// Makes the resolver open its DNS sockets in an attachment's sandbox. Starts the resolver first if none is running, or
-/// if the running resolver is from 0.1.0.
+/// Makes the resolver open its DNS sockets in the sandbox of the attachment whose hash is `tag`. Starts the resolver
+/// first if none is running, or if the running resolver is from 0.1.0.
 pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError> {
     let request = format!("add {tag}");
     let mut response = ask_unless_outdated(directory, &request)?;

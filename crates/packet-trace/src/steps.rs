@@ -13,7 +13,7 @@ use crate::namespace::Container;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Step, StepKind};
 
-/// Collects the steps of a probe and its reply.
+/// Collects the steps of a request (the test packet) and its reply.
 pub(crate) struct StepList<'a> {
     containers: &'a [Container],
     lists_rules: bool,
@@ -35,6 +35,7 @@ impl<'a> StepList<'a> {
     }
 
     pub(crate) fn add_request(&mut self, path: &[Hop<'_>]) -> Result<(), Error> {
+        // With `br_netfilter`, bridged packets pass the IP hooks, too. `routed` omits these hops: they use no route.
         let routed = routed_hops(path);
         for (index, hop) in path.iter().enumerate() {
             let previous = path[..index].last();

@@ -1,4 +1,6 @@
 //! `create`: validates a new podman network, and fills in the settings that the user has left out.
+//!
+//! podman later runs the driver's command `setup` for each container that it connects to the network.
 
 use cni::Error;
 use libcni::configuration::NetworkConfig;

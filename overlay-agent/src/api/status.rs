@@ -94,7 +94,7 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
 /// Returns whether all, some or none of the networks shared with `host` are encrypted. `None` if no network is shared.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
-    // A network is encrypted if its VTEP is a WireGuard address, which `is_tunnel_address` tests.
+    // A network is encrypted if its VTEP (the host's address for VXLAN packets) is a WireGuard address.
     let each =
         common.map(|(_, network)| if is_tunnel_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
     each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
@@ -110,7 +110,7 @@ fn distinguish_names(hosts: &mut [Host], own_name: &str) {
     }
 }
 
-/// Sets each live host's round-trip time to the shortest time that was measured for any of its tunnel addresses.
+/// Sets each live host's round-trip time to the shortest time that was measured for any of its VTEPs.
 pub(crate) fn add_round_trips(hosts: &mut [Host], round_trips: &BTreeMap<IpAddr, Duration>) {
     for host in hosts.iter_mut().filter(|host| host.alive) {
         let times = host.tunnel_addresses.values().filter_map(|vtep| round_trips.get(vtep));

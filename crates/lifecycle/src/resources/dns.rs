@@ -7,6 +7,7 @@ use crate::errors::DRIFT;
 use crate::session::Session;
 
 pub(super) fn add(session: &mut Session<'_>, entry: &DnsEntry) -> Result<(), Error> {
+    // Send the session's queued netlink changes to the kernel first. If one fails, no name is registered.
     session.flush()?;
     Ok(session.kernel.dns_server()?.add(entry)?)
 }

@@ -34,8 +34,8 @@ pub(super) fn follow_uplink(sockets: &mut Sockets, veth: &CreatedLink, bridge: u
             sizes = sizes.map(|size| size.min(DEFAULT));
         }
         if !is_shared_group(group) {
-            // The bridge is in none of cnm's link groups, so it belongs to another program and must not be changed. Cap
-            // the veth's sizes at the bridge's sizes instead.
+            // cnm marks its bridges with a link group (`IFLA_GROUP`). This bridge lacks the mark, so it belongs to
+            // another program and must not be changed. Cap the veth's sizes at the bridge's sizes instead.
             sizes = std::array::from_fn(|index| sizes[index].min(bridge_sizes[index]));
         } else if sizes != bridge_sizes && !write(sockets, Netns::Host, bridge, sizes)? {
             // The bridge has refused the sizes because a port does not support them. Leave the veth at the default.

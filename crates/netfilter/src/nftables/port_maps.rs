@@ -30,9 +30,9 @@ pub(crate) struct PortMaps {
     /// - Key: protocol, host port, and an index that numbers the attachments with this port from 0.
     /// - Value: host address, container address, container port, the host's interface to the container, and flags.
     pub(crate) published: Set,
-    /// Maps protocol and host port to address and port of the endpoint.
+    /// Maps protocol and host port to a container's address and port.
     pub(crate) ports: Set,
-    /// Maps address, protocol and port of the host to address and port of the endpoint.
+    /// Maps address, protocol and port of the host to a container's address and port.
     pub(crate) host_ports: Set,
     /// Maps input interface, protocol and host port to a container's address and port.
     ///
@@ -145,7 +145,7 @@ pub(crate) static BASE: Base = Base {
 };
 
 /// Returns the packet fields for a set look-up: `interface`, destination address, protocol and destination port.
-const fn endpoint(interface: Selector, family: Family) -> [Selector; 4] {
+const fn key_fields(interface: Selector, family: Family) -> [Selector; 4] {
     [interface, Selector::daddr(family), Selector::L4PROTO, Selector::DPORT]
 }
 
@@ -153,7 +153,7 @@ const fn endpoint(interface: Selector, family: Family) -> [Selector; 4] {
 fn redirect(family: Family) -> Vec<Rule> {
     const FROM_NETWORK: &str = "from another network of the container";
     let maps = maps(family);
-    let key = endpoint(Selector::IIFNAME, family);
+    let key = key_fields(Selector::IIFNAME, family);
     let lookups: [(&[Selector], &'static Set, &str); 4] = [
         (&key, &maps.interface_host_ports, FROM_NETWORK),
         (&[Selector::IIFNAME, Selector::L4PROTO, Selector::DPORT], &maps.interface_ports, FROM_NETWORK),
@@ -189,12 +189,12 @@ pub(super) fn keep_loopback(family: Family) -> Rule {
 }
 
 /// Returns the rules that masquerade hairpin and `masqAll` connections to published ports. They do not affect
-/// connections to the endpoint's own address, or connections that other programs redirect, such as Kubernetes services.
+/// connections to a container's own address, or connections that other programs redirect, such as Kubernetes services.
 fn masquerade() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
-        let to = endpoint(Selector::OIFNAME, family);
-        let from = endpoint(Selector::IIFNAME, family);
+        let to = key_fields(Selector::OIFNAME, family);
+        let from = key_fields(Selector::IIFNAME, family);
         let hairpins = &maps(family).hairpins;
         let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST);
 
@@ -224,8 +224,8 @@ const LO: u32 = 1;
 ///
 /// The kernel drops such packets itself, but it checks them only after DNAT, and not at all with `route_localnet`.
 ///
-/// cnm drops them in several chains. A single filter rule in the prerouting hook would be simpler, but would cost each
-/// forwarded packet 2 % more CPU time.
+/// cnm drops them in several chains, such as a NAT chain, which sees only a connection's first packet. A single filter
+/// chain in the prerouting hook would be simpler, but would cost each forwarded packet 2 % more CPU time.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }
@@ -242,7 +242,9 @@ fn input_rules() -> Vec<Rule> {
 
 /// Returns rules, without verdicts, that match packets whose destination is the container side of a published port:
 /// for `-p 8080:80`, the container's address and port 80.
+///
+/// The rules reuse the two sets for masquerading, so they miss a port that is published with `"snat": false`.
 pub(crate) fn published_ports(family: Family) -> [Rule; 2] {
-    let rule = |set| Rule::default().family(family).lookup(&endpoint(Selector::OIFNAME, family), set);
+    let rule = |set| Rule::default().family(family).lookup(&key_fields(Selector::OIFNAME, family), set);
     [rule(&maps(family).hairpins), rule(&maps(family).masqueraded)]
 }

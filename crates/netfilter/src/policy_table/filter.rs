@@ -19,6 +19,7 @@ use crate::wire::{Nft, Rule, Verdict};
 const MAX_COMMENT: usize = 127;
 const ISOLATED_BY: &str = "isolated by ";
 
+/// Returns a name like `ingress_7`. The caller gives each filter a different `number`.
 pub(super) fn chain_name(filter: &Filter, number: u32) -> String {
     format!("{}_{number}", filter.direction)
 }
@@ -48,6 +49,7 @@ pub(super) fn chain(filter: &Filter, number: u32, sets: &BTreeMap<Condition, Con
     let refuse = |comment: &str| finish(Rule::default(), Verdict::Jump(REFUSE.into()), comment);
     rules.extend(filter.policies.iter().map(|policy| refuse(&format!("{ISOLATED_BY}{policy}"))));
     if filter.policies.is_empty() {
+        // The Kubernetes API does not list the pod, so its labels, and thus its policies, are unknown.
         rules.push(refuse("the pod is not in the API"));
     }
     Chain { table: TABLE, name: chain_name(filter, number), hook: None, rules }

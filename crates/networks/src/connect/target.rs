@@ -38,7 +38,8 @@ pub(crate) struct ResolvedSelector<'a> {
     pub container_id: String,
     /// The name of the sandbox or container. `None` if the command line has a path.
     pub container_name: Option<String>,
-    /// The name of one of the container's interfaces. `None` unless the container was found in the saved results.
+    /// One of the container's interfaces, from a saved attachment. `None` if the command line names a network namespace
+    /// instead of a runtime's container.
     container_ifname: Option<String>,
 }
 

@@ -58,6 +58,7 @@ fn name_other_host(Departure { destination, tunnel_peer, .. }: Departure) -> Opt
     if tunnel_peer.is_some() {
         return Some(peer.to_string());
     }
+    // In Kubernetes, the probe may be routed to another node without a tunnel. `peer` is then a pod's address.
     let is_pod = matches!(pod_routes::accepted_subnet(peer.into()), Ok(Some(_)));
     is_pod.then(|| format!("the node of the pod {peer}"))
 }

@@ -163,7 +163,8 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
             // If ufw allows a port only from certain clients, cnm 0.3.0 exempts the port from its accept rules with a
             // RETURN rule. A later step of the upgrade would delete these RETURN rules. A network with its own
             // `"acceptPublishedPorts": true` would then open the port to everyone. So repair such networks first: the
-            // repair records their setting, and the later step then keeps the RETURN rules.
+            // repair stores their setting in the ruleset, as the suffix `//published` of a chain's name. The later step
+            // sees that setting, and keeps the RETURN rules.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -197,14 +198,14 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     // Select the ports whose advised ufw rule must name the container's address. If ufw allows port 80 of another
     // container only from certain clients, then `allow to any port 80` would lift that restriction. Skip the ports that
     // a ufw command cannot express: SCTP ports, and unknown container ports (`target.1` is 0).
-    let is_on_a_list = |port: &mut Redirection| {
+    let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.1 != 0
             && rules
                 .iter()
                 .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
-    for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., is_on_a_list) {
+    for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., needs_address) {
         // If the port's container runs on another host, ufw does not see the container's address. It sees a placeholder
         // address from `range` (240.0.0.0/4 for IPv4), so the rule must allow that whole range.
         let range = ingress_addresses(Family::of(address));

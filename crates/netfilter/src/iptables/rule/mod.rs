@@ -109,12 +109,13 @@ impl Rule {
         let is_unconditional = conditions == Self::default();
         // Logging rules often have a rate limit, so `-m limit` does not count as a condition for them.
         conditions.matches.retain(|rule_match| !matches!(rule_match, Match::Other(text) if name(text) == "limit"));
-        let only_logs = conditions == Self::default();
+        let has_at_most_limit = conditions == Self::default();
 
         match &self.target {
             Some(Target::Accept) => Effect::Accept,
-            None if only_logs => Effect::Log,
-            Some(Target::Other(text)) if only_logs && matches!(name(text), "LOG" | "NFLOG") => Effect::Log,
+            // A rule without a target only counts packets, which is as harmless as logging them.
+            None if has_at_most_limit => Effect::Log,
+            Some(Target::Other(text)) if has_at_most_limit && matches!(name(text), "LOG" | "NFLOG") => Effect::Log,
             _ if !is_unconditional => Effect::Other,
             Some(Target::Drop) => Effect::RefuseAll,
             Some(Target::Other(text)) if name(text) == "REJECT" => Effect::RefuseAll,

@@ -29,7 +29,7 @@ pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
 pub(super) struct Registry {
     /// Which of the required chains exist, and the ruleset's generation at the time of reading.
     pub(super) snapshot: Snapshot,
-    /// The host port ranges that the attachment publishes, from index `first` of `Registry::read` on.
+    /// The host port ranges that the attachment publishes, except the ranges that `read` was told to skip.
     pub(super) ranges: Vec<PortRange>,
     /// Whether the attachment publishes ports that the `portmap` keys `conditionsV4` or `conditionsV6` restrict.
     pub(super) has_conditions: bool,
@@ -37,8 +37,11 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    /// Reads three things from the kernel, usually in one netlink round trip: which `required` objects exist, the
-    /// attachment's port ranges from index `first` on, and which attachments publish `ports`.
+    /// Reads three things from the kernel, usually in one netlink round trip: which `required` objects exist, the port
+    /// ranges of the attachment `tag`, and which attachments publish `ports`.
+    ///
+    /// Skips the ranges before index `first`: ADD and DEL handle many ports in chunks, and need not reread all ranges
+    /// for each chunk.
     pub(super) fn read(
         nft: &mut Nft,
         required: &Required,
