@@ -102,8 +102,8 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
 /// Waits for [`ADDRESS_INTERVAL`], or for a signal, while this host has no address. Requests are handled as follows:
 ///
 /// - A status request gets `reason` as a problem.
-/// - Any other request gets no response, which makes ADD fall back to the agent's state files. If the request's network
-///   has the option `ingress`, the agent remembers that.
+/// - Any other request gets no response, which makes ADD fall back to the agent's state files. A check of a network
+///   with the option `ingress` is kept, so that the agent can reserve this host's address range later.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {

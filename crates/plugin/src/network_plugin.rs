@@ -106,11 +106,11 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         let owner = call::owner(request);
         // The MAC address is a placeholder: this call only asks whether the driver creates a link.
         let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
-        // The lock keeps a concurrent repair from restoring what this DEL deletes. Continue even if the lock cannot be
-        // taken: a repair that hangs must not block the removal of a container.
+        // If this DEL deletes the container's link, lock the endpoint, so that a concurrent repair restores nothing.
+        // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
         // Chained plugins, like `portmap`, get DEL before this plugin. A repair may have restored their rules in
-        // between, so delete what it has restored.
+        // between, so delete the restored rules.
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();

@@ -16,7 +16,8 @@ use crate::node::{Node, Nodes};
 
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
 
-/// The error that this node's `podCIDR` overlaps a network of the nodes. No pod may get an address from that `podCIDR`.
+/// An overlap of this node's `podCIDR` with a network of the nodes. cnm refuses such a `podCIDR`, unless the node
+/// already uses it.
 #[derive(Debug)]
 pub struct PodCidrOverlap {
     pub(crate) pod_cidr: IpNet,

@@ -32,10 +32,9 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Set `resolvConf` to an empty file that `kubeadm reset` deletes. After a reset, `host-local` then fails instead of
-    // using an outdated podCIDR. Skip this in three cases:
+    // Write the stamp, and name it as `host-local`'s `resolvConf`. Skip this in three cases:
     // - Somebody else has set `resolvConf`.
-    // - COMPAT(0.3.0): the file's directory is missing, because the manifests of earlier releases do not mount it.
+    // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
     //   changed podCIDR.
     if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && settings_of(&wanted).is_none() {
@@ -53,10 +52,10 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     files::write(INSTALLED, &format!("{merged:#}\n"), Access::Public)
 }
 
-/// Deletes the node's CNI configuration, and the empty file that it names as `resolvConf`.
+/// Deletes the node's CNI configuration and the stamp.
 ///
 /// Multus may keep a copy of the configuration. That copy assigns no addresses either, because `host-local` fails
-/// without the `resolvConf` file.
+/// without the stamp.
 pub fn remove() -> anyhow::Result<()> {
     files::remove(INSTALLED)?;
     // No file has an empty name, so this deletes all stamps.
@@ -74,8 +73,8 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the name of the empty file that marks the `podCIDRs` in `ranges` as valid. The name reads as an explanation,
-/// because users see it in a pod's error while the file is missing.
+/// Returns the file name of the stamp for the `podCIDRs` in `ranges`. The name reads as an explanation, because users
+/// see it in a pod's error while the stamp is missing.
 fn stamp_name(ranges: &Value) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
     for set in ranges.as_array().into_iter().flatten() {

@@ -31,7 +31,7 @@ use crate::problem::{Problem, network_problem};
 
 /// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the agent updates the WireGuard peers and the round-trip times. The resolver sorts addresses by the times.
+/// How often the agent updates the WireGuard peers, and the round-trip times by which DNS prefers near containers.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -169,7 +169,8 @@ impl<'a> Agent<'a> {
     /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a new member at once. If a crash lost it, `network rm` on this host would remove its networks, too.
+        // Save a new member at once, so that it is still known after a crash. `network rm` spares an unreachable host's
+        // copy of the network if that host is a known member.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }

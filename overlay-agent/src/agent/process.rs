@@ -30,9 +30,9 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
-    /// The plugin's latest request for each network with the option `ingress`, kept until the agent has read this
-    /// host's networks from the kernel. The kernel does not show that option. So for containers that were connected
-    /// before the agent's first start, the agent learns it only from a later CHECK or STATUS.
+    /// The plugin's latest request for each network with the option `ingress`, which the kernel does not show. In such
+    /// a network, containers that were connected before the agent's first start need an address range reserved. The
+    /// request (from CHECK or STATUS) is kept until the agent has read the containers and can reserve that range.
     pub(super) ingress_checks: BTreeMap<Vni, Check>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,

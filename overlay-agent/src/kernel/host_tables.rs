@@ -24,7 +24,7 @@ pub(crate) struct Senders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether this agent is known to be the network's control plane, and so may restore deleted VXLAN filter rules.
+    /// Whether the network is known to use this agent, not EVPN. If so, the agent may restore its deleted VXLAN filter.
     pub(crate) uses_agent: bool,
 }
 
@@ -34,7 +34,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     /// Lists all addresses, each with the index of its link.
     fn addresses(&mut self) -> Result<Vec<(u32, IpNet)>, KernelError>;
     fn rules(&mut self) -> Result<Vec<RoutingRule>, KernelError>;
-    /// Lists all forwarding and neighbour entries.
+    /// Lists all forwarding (FDB) and neighbour entries.
     fn entries(&mut self) -> Result<Vec<ListedEntry>, KernelError>;
     /// Changes entries, and returns one error message for each change that is refused.
     fn apply(&mut self, changes: &[Change]) -> Result<Vec<String>, KernelError>;

@@ -12,8 +12,9 @@ use crate::nftables::vxlan_senders;
 impl HostFirewall {
     /// Restores an overlay's check of VXLAN senders, if another program has deleted its rules.
     ///
-    /// The deleted rules said which control plane the overlay has, and an overlay with EVPN must be left alone. So the
-    /// rules return only if the caller knows that the overlay `uses_agent`, or if an earlier call has seen them.
+    /// An overlay's control plane is `overlay-agent` or EVPN, and an overlay with EVPN must be left alone. But the
+    /// control plane is recorded in nftables, and may have been deleted with the rules. So the rules are restored only
+    /// if the caller knows that the overlay `uses_agent`, or if an earlier call has found the agent's rules intact.
     pub fn restore_vxlan_filter(
         &mut self,
         kernel: &mut dyn LockableKernel,

@@ -2,11 +2,10 @@
 //! ([`ForwardAccept`]), in both `iptables-nft` and `iptables-legacy`.
 //!
 //! Packets from a subnet and their responses are accepted at the beginning of `FORWARD`, as by the reference plugin.
-//! The rules for new connections to the subnet are in `iptables_inbound`.
+//! The module `iptables_inbound` creates the rules for new connections to the subnet.
 //!
 //! Each subnet has a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps. The exception is a subnet whose packets must
-//! pass the host's own rules first (`precedes_host_rules` is false): all its rules are in `iptables_inbound`. The
-//! parameter `admin` is the name of the administrator's chain, by default `CNI-ADMIN`.
+//! pass the host's own rules first (`precedes_host_rules` is false): `iptables_inbound` creates all its rules.
 
 use model::{Family, KernelError};
 
@@ -46,7 +45,8 @@ fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
 
 /// Returns the chain lookups whose replies [`compare`] needs, in this order:
 ///
-/// 1. cnm's chains whose names record the value of `acceptPublishedPorts`.
+/// 1. The chains that store the option `acceptPublishedPorts` (whether to open published ports in the host's firewall).
+///    The value is part of a chain's name, so each possible name is looked up.
 /// 2. ufw's chains for IPv4 and IPv6.
 /// 3. For each address family, `FORWARD` and the chain of each container subnet.
 pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
@@ -61,8 +61,8 @@ pub(crate) fn requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 
 /// Returns a message for each accept rule or chain that is missing or wrong in `iptables-nft`.
 ///
-/// A host that has neither iptables nor its chain `FORWARD` needs no rules. They would even do harm: without iptables,
-/// nft(8) cannot load a saved ruleset that contains them.
+/// A host that has neither iptables nor its chain `FORWARD` is skipped. Accept rules would even do harm there: without
+/// iptables, nft(8) cannot load a saved ruleset that contains them.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply]) -> Result<Vec<String>, KernelError> {
     let mut replies = replies.iter();
     // Consume the replies in the order of `requests`. The first replies give the value of `acceptPublishedPorts`.
@@ -149,6 +149,8 @@ fn find_differences(
 /// Returns the steps that create the missing accept rules in `iptables-nft`. The caller passes the kernel's replies to
 /// [`requests`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
 /// firewall may start later.
+///
+/// `admin` is the name of the chain for the administrator's own rules, by default `CNI-ADMIN`.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],

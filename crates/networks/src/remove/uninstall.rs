@@ -90,7 +90,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         .with_details(
             "stop them, or disconnect all containers of a network with `cnm prune --all NETWORK`; then run \
              `cnm uninstall` again. Containers that are restarted after `cnm uninstall --restore-plugins` use the \
-             restored plugins, and can keep running",
+             plugins that cnm had replaced, and can keep running",
         ));
     }
 

@@ -36,8 +36,8 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
-    /// Whether this host knows other agents, and waits for the gossip state of none of them. It does not wait for an
-    /// agent that has written no state yet, or whose heartbeats have stopped.
+    /// Whether this host knows other agents, and has received the complete gossip state of each. Agents that have
+    /// written no state yet, or whose heartbeats have stopped, are not waited for.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
@@ -65,8 +65,7 @@ struct Clock {
 
 impl Clock {
     /// Advances the clock by the time since the last call, but by at most twice `CHECK_INTERVAL`, the normal gap
-    /// between calls. A longer gap means that this process was suspended and could receive no heartbeats. Counting that
-    /// time would make the other hosts look dead.
+    /// between calls. A longer gap means that this process was suspended and could receive no heartbeats.
     fn advance(&mut self) {
         let now = Instant::now();
         self.now += (now - self.last).min(CHECK_INTERVAL * 2);
@@ -81,7 +80,7 @@ struct Contact {
     first_heartbeat: Option<Duration>,
     /// When the current unbroken series of heartbeats began.
     alive_since: Option<Duration>,
-    /// The highest heartbeat counter from each agent process on the host, by the process's random id.
+    /// The highest heartbeat counter from each agent process on the host, by the process's generation.
     heartbeats: HashMap<u64, Heartbeat>,
     /// Whether [`Replicas::forget`] was called since the last heartbeat.
     forgotten: bool,
@@ -246,7 +245,7 @@ impl Replicas {
         true
     }
 
-    /// Copies the endpoints of a network from chitchat, for the hosts in `only`, or for all hosts if that is `None`.
+    /// Copies a network's endpoints from its own chitchat instance, for the hosts in `only` (`None`: for all hosts).
     pub(in crate::cluster) fn copy_endpoints(
         &mut self,
         vni: Vni,

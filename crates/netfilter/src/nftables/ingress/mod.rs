@@ -22,8 +22,7 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
-/// Maps an overlay's bridge to the chain that filters packets to 240.0.0.0/4. The routing mesh uses these addresses as
-/// aliases for containers on other hosts.
+/// Maps an overlay's bridge to the chain that filters packets to ingress addresses.
 static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
 static TO6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
@@ -99,8 +98,8 @@ static RETRY_BASE: Base = Base {
     },
 };
 
-/// Drops packets from outside an overlay to its containers' alias addresses (240.0.0.0/4 for IPv4), unless this host's
-/// DNAT for a published port has set that destination.
+/// Drops packets from outside an overlay to its ingress addresses, unless this host's DNAT for a published port has set
+/// that destination.
 pub(super) static ADDRESSES: ChainKind = ChainKind {
     prefix: "ingress-addresses",
     scope: Scope::Subnet,
