@@ -29,7 +29,8 @@ use crate::upstream::Upstream;
 /// runtime may need some time between creating the network namespace and starting the container.
 const MAX_ABANDONED_SCANS: u32 = 6;
 
-/// The resolver's sockets in all sandboxes and at all gateways.
+/// The resolver's sockets in all sandboxes and at all gateways. A gateway is the host's address in a network; its
+/// sockets serve other clients, such as the host itself.
 pub(crate) struct Sandboxes {
     directory: Directory,
     networks: Rc<Networks>,

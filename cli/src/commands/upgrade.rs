@@ -77,6 +77,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     match repaired {
         Ok(repaired) => {
             text.push_str(&repaired.changes);
+            // The summary, like "3 connections are intact", would mislead if the host drops a network's packets.
             if cut_off.is_empty() && !is_brief {
                 text.push_str(&repaired.summary);
             }
@@ -175,6 +176,7 @@ impl OldDaemon {
             if !is_own_binary(&process.path("exe")).ok()? {
                 return None;
             }
+            // The multicall binary `cnm-plugins` selects the plugin by the name under which it is started.
             program.set_file_name("dhcp");
         }
 

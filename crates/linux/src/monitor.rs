@@ -60,6 +60,7 @@ impl HostMonitor {
     /// Subscribes to the notifications, in the network namespace of the calling thread.
     pub fn open() -> io::Result<Self> {
         let mut socket = Netlink::open(netlink::ROUTE)?;
+        // `join` also binds the socket, so the other groups need only `add_membership`.
         socket.join(RTNLGRP_LINK)?;
         for group in [
             RTNLGRP_IPV4_IFADDR,
@@ -80,7 +81,7 @@ impl HostMonitor {
     pub fn read(&mut self) -> io::Result<Vec<HostChange>> {
         let mut changes = Vec::new();
         loop {
-            // `received` says whether a datagram was queued.
+            // The closure returns `true` to get all messages. `received` says whether a datagram was queued.
             let received = self.0.receive_now(|message| {
                 changes.extend(parse(&message));
                 true

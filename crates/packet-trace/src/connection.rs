@@ -1,8 +1,8 @@
 //! Traces one connection for `cnm trace`: sends its first packet (the probe), and follows the probe and its reply.
 //!
 //! Temporary nftables chains on the host and in the containers involved (the tracer) report the packets at the
-//! beginning and end of each netfilter hook. Each such sighting is a `Hop`. `Diagnosis` infers from the last hop why a
-//! packet was lost.
+//! beginning and end of each netfilter hook. Each such sighting is a `Hop`; it is *final* if the tracer or a firewall
+//! drops the packet there. `Diagnosis` infers from the last hop why a packet was lost.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ pub struct Request<'a> {
     pub destination: SocketAddr,
     /// The protocol of the probe.
     pub protocol: Protocol,
-    /// The length of a UDP or ICMP test packet, including the IP header. 0 selects the shortest possible packet.
+    /// The length of a UDP or ICMP probe, including the IP header. 0 selects the shortest possible packet.
     pub size: u16,
     /// Whether the report has a step for each firewall rule that matches.
     pub lists_rules: bool,
@@ -97,7 +97,7 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace that sends the test packet. If the packet imitates another machine, it is instead injected at the
+    /// The namespace that sends the probe. A probe that borrows another machine's address is instead injected at the
     /// interface in `arrival`.
     origin: &'a Namespace,
     arrival: Option<Arrival<'a>>,
@@ -133,8 +133,8 @@ impl Client<'_> {
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
 
         let path = session.path(Role::Request);
-        // If the preliminary packet `scout` was not dropped, it may have opened a connection. Give the real test packet
-        // another source port, so that it starts a new connection.
+        // If the scout was not dropped, it may have opened a connection. Give the real probe another source port, so
+        // that it starts a new connection.
         if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
@@ -161,10 +161,11 @@ impl Client<'_> {
         };
         if let Some(hop) = diagnosis.silent_udp_server() {
             let headers = hop.checkpoint.headers;
-            // The UDP server ignores the test packet, so reply in its place to test the return path. Ignore a failed
+            // The UDP server ignores the probe, so reply in its place to test the return path. Ignore a failed
             // send: the diagnosis explains why the reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
+            // `blind` tells the user what the trace could not see.
             session
                 .blind
                 .push("the UDP server's own reply: it ignores the probe, so cnm has replied in its place".into());
@@ -172,7 +173,7 @@ impl Client<'_> {
         }
 
         // Close the connection while the tracer's nftables rules still exist. Otherwise the server would retransmit its
-        // SYN-ACK, and nothing would keep it from reaching a machine whose address the test packet has borrowed.
+        // SYN-ACK, and nothing would keep it from reaching a machine whose address the probe has borrowed.
         self.close(namespaces, &diagnosis.request);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
@@ -223,7 +224,7 @@ impl Client<'_> {
         spots
     }
 
-    /// Resets the test packet's TCP connection, and deletes its conntrack entries. Errors are ignored, because the
+    /// Resets the probe's TCP connection, and deletes its conntrack entries. Errors are ignored, because the
     /// server's half-open connection and the entries also time out.
     fn close(&mut self, namespaces: &[&Namespace], path: &[Hop<'_>]) {
         let may_have_arrived = path.last().is_some_and(|hop| hop.is_delivered() || hop.is_leaving());
@@ -238,7 +239,7 @@ impl Client<'_> {
     }
 }
 
-/// Waits until the test packet or its reply has reached the end of its path, or until a timeout.
+/// Waits until the probe or its reply has reached the end of its path, or until a timeout.
 fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     let has_ended = |session: &Session<'_>| {
         let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_final() || hop.is_delivered());
@@ -255,7 +256,7 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the test packet's addresses as it leaves the host. `None` if the packet does not leave.
+/// Returns the probe's addresses as it leaves the host. `None` if the packet does not leave.
 fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
     let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_final())?;
     let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;

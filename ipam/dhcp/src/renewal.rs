@@ -45,7 +45,7 @@ impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
         let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
         // Schedule `apply`, which updates the interface and the lease file, in these cases:
-        // - The lease has ended or is unconfirmed.
+        // - The lease has ended, or is unconfirmed: its file was lost, and no server has replied since.
         // - `former` still holds the interface's old address and routes, so a change is unfinished.
         // - `link`, the interface's index and MAC address, is missing, as in old lease files. `apply` fills it in.
         let is_applied = lease.state == State::Bound && lease.former.is_none() && lease.link.is_some();

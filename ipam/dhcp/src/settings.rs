@@ -25,6 +25,7 @@ pub(crate) struct DaemonSettings {
 impl DaemonSettings {
     /// Opens a network namespace by its path on the host. Returns its inode, too.
     pub(crate) fn open_netns(&self, path: &str) -> io::Result<(File, u64)> {
+        // Without `O_NONBLOCK`, a wrong path that names a FIFO would block the call.
         let file = File::options().read(true).custom_flags(O_NONBLOCK).open(format!("{}{path}", self.host_prefix))?;
         let inode = file.metadata()?.ino();
         Ok((file, inode))
@@ -41,6 +42,7 @@ impl DaemonSettings {
         match fs::metadata(format!("{}{}", self.host_prefix, lease.netns)) {
             Ok(file) => file.ino() != lease.inode,
             Err(error) => {
+                // A path like `/proc/PID/ns/net` can fail with `ESRCH` when the process exits.
                 matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
                     || error.raw_os_error() == Some(ESRCH)
             }

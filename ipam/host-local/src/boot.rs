@@ -61,7 +61,8 @@ impl Boot {
     /// is the wall-clock time at which that process saved them.
     ///
     /// A different boot id alone is no proof: an LXC container sees a fake id, while containers nested in it see the
-    /// real id. So the boot time must differ, too, or the wall clock must be earlier than `seen`.
+    /// real id. So the boot time must differ, too, or the wall clock must have gone back to before `seen`. The latter
+    /// detects the reboot of a host whose clock starts from the same date at every boot.
     pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
         has_other_id && (!self.is_at(time) || wall_clock() < seen)

@@ -47,10 +47,9 @@ impl Members {
     }
 }
 
-/// Chooses an overlay's cluster-wide settings from the hosts' own settings (`copies`), if the catalog's `entry` is
-/// unreliable. The criteria are, in this order:
+/// Chooses the definition from the hosts' `copies` if the catalog's `entry` may be stale. The criteria, in order:
 ///
-/// 1. The copy agrees with the entry (unless 0.3.0 wrote the entry), so a newcomer cannot change an existing network.
+/// 1. The copy agrees with the entry, so a newcomer cannot change a network. Skipped for 0.3.0 entries (no `written`).
 /// 2. More hosts have a compatible copy.
 /// 3. The copy is internal, is encrypted, has a higher version, or is more complete.
 fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
@@ -89,8 +88,8 @@ impl Decision<'_> {
         let opponent = if self.may_replace {
             // Another host with the current settings blocks the change in two cases:
             // - The change turns off `internal` or `encrypted`.
-            // - The change would cut off that host's running containers. A `network create` (`check.claim` is false)
-            //   does not count as cutting them off if it only changes options such as `internal`.
+            // - The change would cut off that host's running containers (it has some if `links` is set).
+            //   A `network create` (`check.claim` is false) that only changes options like `internal` does not count.
             let cuts_off = check.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {
@@ -144,6 +143,7 @@ fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition
     let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
+    // `current` cannot tell which host is wrong about the MTU, or about a harmless difference in hand-written files.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host with the old value"
     } else if here.difference(current).is_some() {

@@ -14,8 +14,8 @@ use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
 
-/// How often a host raises the revision of its networks in the catalog, in seconds. A host that was disconnected for
-/// longer may remove a network without knowing who still uses it. The raised revision overrides that removal.
+/// How often a host raises the revision of its catalog entries, in seconds. The higher revision wins, so a host that
+/// was disconnected for longer cannot remove a network that other hosts still use.
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
@@ -49,7 +49,7 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Writes a network that this host has just created to the catalog.
+    /// Writes a newly created network to the catalog. `Replace` overrides other hosts' concurrent `Join` edits.
     fn record_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
@@ -72,7 +72,7 @@ impl Cluster {
     pub(crate) fn forget_network(&mut self, name: &str) {
         let members = &self.members;
         if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
-            // Exempt unreachable hosts from the removal, too: they may have created the network in the meantime.
+            // `exempt` hosts may undo the removal: they have the network, or are unreachable and may have created it.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
             let removed = own.map_or_else(|| network.clone(), |copy| copy.network);
@@ -101,8 +101,7 @@ impl Cluster {
             let is_listed = entry.network.is_some_and(|listed| {
                 listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
             });
-            // A catalog entry needs rewriting if version 0.3.0 wrote it (no `written`), if it was written before this
-            // host met another host (revision 0), or if its periodic renewal is due.
+            // Rewrite an entry from 0.3.0 (no `written`), from a lone host (revision 0), or whose renewal is due.
             let is_settled = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
@@ -116,6 +115,7 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
+        // A host that never met others, or was off for 30 days (`lost`), writes revision 0, so a cluster's entry wins.
         let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.lost.is_empty());
         entry.apply(edit);
         if is_outsider {

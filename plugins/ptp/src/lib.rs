@@ -78,19 +78,19 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
     }
 
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {
-        let port = owner.host_link();
+        let host_end = owner.host_link();
         let peer = Peer { name: owner.ifname.clone(), netns: Netns::Sandbox, mac: Some(mac) };
         // Set `accept_ra` to 0 before the link is up, so that a container's router advertisements cannot configure the
         // host.
-        let initial_sysctls = vec![(format!("net/ipv6/conf/{port}/accept_ra"), "0".to_owned())];
+        let initial_sysctls = vec![(format!("net/ipv6/conf/{host_end}/accept_ra"), "0".to_owned())];
         let group = network_group(&owner.network);
-        let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&port, peer) };
-        Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: port }] }
+        let link = LinkSpec { mtu: self.mtu, group, initial_sysctls, ..LinkSpec::veth(&host_end, peer) };
+        Endpoint { link: Some(link), resources: vec![Resource::Up { netns: Netns::Host, link: host_end }] }
     }
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
-        let port = owner.host_link();
-        let host = Interface { name: port.clone(), ..Interface::default() };
+        let host_end = owner.host_link();
+        let host = Interface { name: host_end.clone(), ..Interface::default() };
         let inner = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult { interfaces: vec![host, inner], ..lease };
         // The addresses belong to `interfaces[1]`, the container's end of the veth pair.
@@ -112,11 +112,11 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
         if has_family(&result.ips, Family::V6) {
             // Disable duplicate address detection: the host needs its link-local address for neighbour discovery, so
             // the detection would delay the first connections.
-            let key = format!("net/ipv6/conf/{port}/accept_dad");
+            let key = format!("net/ipv6/conf/{host_end}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
         endpoint.extend(sandbox_resources(&owner.ifname, &result));
-        endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&port, ip)));
+        endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&host_end, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {
                 let device = HOST_LINKS.into();
@@ -124,7 +124,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
                 Resource::Firewall(Intent::Masquerade { device, address, outbound: None, backend })
             }));
         }
-        Ok(Join { network, endpoint, port: Some(port), result, ..Join::default() })
+        Ok(Join { network, endpoint, port: Some(host_end), result, ..Join::default() })
     }
 
     fn needs(&self) -> Vec<Need> {

@@ -21,13 +21,12 @@ impl HostFirewall {
         self.nft()?.map_or(Ok(Vec::new()), list)
     }
 
-    /// Returns the routing mesh's ports on this host: published ports whose containers may run on any host of an
-    /// overlay.
+    /// Returns the ingress ports that this host publishes.
     pub fn ingress_ports(&mut self) -> Result<Vec<(Protocol, u16)>, KernelError> {
         self.nft()?.map_or(Ok(Vec::new()), ports::list)
     }
 
-    /// Publishes the routing mesh's ports `wanted` on this host. `earlier` holds the ports from the previous call. If a
+    /// Publishes the ingress ports `wanted` on this host. `earlier` holds the ports from the previous call. If a
     /// container has stopped serving a port since then, its conntrack entries are deleted.
     pub fn set_ingress_ports(&mut self, earlier: &IngressPorts, wanted: &IngressPorts) -> Result<(), KernelError> {
         self.upgrade()?;
@@ -44,7 +43,7 @@ impl HostFirewall {
     }
 }
 
-/// Checks that the container's network has the routing mesh enabled (`"ingress": true`). Only such a network has an
+/// Checks that the container's network allows ingress ports (`"ingress": true`). Only such a network has an
 /// `ingress-addresses-…` chain for its bridge.
 pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();

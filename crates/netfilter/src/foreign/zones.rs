@@ -54,11 +54,12 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
     zones.next_back().unwrap_or((ZONE, false))
 }
 
-/// Returns what must be in the firewalld zone: the subnets of `accepts`, and the bridges of overlays with `ingress`.
+/// Returns what must be in the firewalld zone: the subnets for which cnm has accept rules (`accepts`), and the bridges
+/// of overlays with `ingress`.
 ///
-/// Packets that another host of the routing mesh forwards keep the client's source address. With
-/// `bridge-nf-call-iptables`, firewalld sees them crossing the bridge, and can assign them to the zone only by the
-/// interface.
+/// With `ingress` (the routing mesh), any host forwards a published port's packets over the overlay. They keep the
+/// client's source address, so they match none of the subnets. With `bridge-nf-call-iptables`, firewalld sees them
+/// crossing the bridge, and can assign them to the zone only by the interface.
 fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // An overlay with `ingress` is recognised by its accept rule for the routing mesh's fixed address range.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
@@ -196,9 +197,9 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         // Delete the outdated records of this subnet or interface from the set `firewalld_subnets`:
         // - An element with the key of `new` that `nft -f` has restored. ADD trusts only elements that cnm has written.
         // - Elements that schedule its removal from a firewalld zone, if a network still needs it.
-        let is_loaded = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
-        let is_new = elements.iter().all(|other| other.key != new.key || is_loaded(other));
-        elements.retain(|other| is_loaded(other) || is_needed && Leaving::parse(other).is_some());
+        let is_restored = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
+        let is_new = elements.iter().all(|other| other.key != new.key || is_restored(other));
+        elements.retain(|other| is_restored(other) || is_needed && Leaving::parse(other).is_some());
         let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
         if is_new {
             steps.push(Step::AddElement(new));
