@@ -16,7 +16,7 @@ pub(super) fn networks() -> Vec<CompletionCandidate> {
     networks.into_iter().map(|network| CompletionCandidate::new(network.name)).collect()
 }
 
-/// The names of all sandboxes, and of the containers that are connected to a network.
+/// The names of all named network namespaces (`ip netns`), and of the containers that are connected to a network.
 pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
     let attachments = Runtime::from_environment().cache.read().unwrap_or_default().attachments;
     let mut names: BTreeSet<String> = attachments.iter().filter_map(container::name).map(str::to_owned).collect();

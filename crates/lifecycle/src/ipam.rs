@@ -8,7 +8,7 @@ pub trait Ipam {
     fn add(&self) -> Result<AddResult, Error>;
     /// Releases the attachment's addresses. Succeeds also if none are reserved.
     fn del(&self) -> Result<(), Error>;
-    /// Whether the IPAM plugin is a DHCP client. Such a plugin sends its DHCPRELEASE through the endpoint's link, so
+    /// Whether the IPAM plugin is a DHCP client. Such a plugin sends its DHCPRELEASE through the container's link, so
     /// DEL and GC must call the plugin before they delete the link.
     fn is_dhcp(&self) -> bool {
         false

@@ -176,7 +176,8 @@ impl RoutingTable {
     }
 
     /// Returns the policy routing rules whose addresses, fwmark and input interface match a packet, in their order.
-    /// Inverted rules (`not`) of the packet's address family are always included.
+    /// Inverted rules (`not`) of the packet's address family are always included: such a rule may apply because of a
+    /// selector that `Rule` lacks, such as a port.
     fn rules_for(&mut self, Packet { to, from, mark }: Packet<'_>) -> Result<Vec<Rule>, KernelError> {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;

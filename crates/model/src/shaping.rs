@@ -1,5 +1,8 @@
 //! Limits for the traffic between a sandbox and the host, and the kernel's queueing disciplines that enforce them.
 //!
+//! The discipline tbf limits all traffic. If the limit depends on the subnet, the discipline htb sorts the packets into
+//! two classes: limited and unlimited.
+//!
 //! Handles and parameters are the same as in the reference plugin `bandwidth`. So CHECK accepts what the reference
 //! plugin has created, and vice versa.
 

@@ -21,8 +21,10 @@ use crate::wire::{
     Table, TableFamily, Verdict,
 };
 
-/// The table on the host. Its name differs from the DNS table in sandboxes: if cnm runs inside a container, that
-/// network namespace is both a host and a sandbox, and has both tables.
+/// The table on the host.
+///
+/// Inside a container, `table inet cnm-resolver` redirects DNS queries. The two tables need different names: if cnm
+/// itself runs in a container, that network namespace has both.
 pub(crate) const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-gateway-dns" };
 const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
@@ -73,7 +75,8 @@ impl GatewayRedirection {
     /// table is deleted.
     ///
     /// # Errors
-    /// If the kernel lacks a module, or if the network namespace belongs to a user namespace.
+    /// If the kernel lacks a module, or if the network namespace belongs to a user namespace, where the kernel refuses
+    /// rules that rewrite packet headers.
     pub fn set(&mut self, wanted: GatewayClients) -> Result<(), KernelError> {
         if wanted.is_empty() {
             // If the previous call had no gateways either, it has deleted the table already.

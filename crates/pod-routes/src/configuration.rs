@@ -14,6 +14,7 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
     let routes = Vec::from_iter(pod_cidrs.iter().map(default_route));
     let ipam = json!({"type": "host-local", "ranges": ranges, "routes": routes});
 
+    // Without `disableGC`, the GC of CRI-O with Multus would disconnect running pods.
     json!({
         "cniVersion": "1.0.0",
         "disableGC": true,

@@ -69,6 +69,7 @@ pub struct Router {
     /// The subnets that contain all pods of the cluster, and get `unreachable` routes. They still cover the `podCIDRs`
     /// of deleted nodes.
     pod_subnets: Vec<IpNet>,
+    /// The `podCIDRs` in the CNI configuration that is installed on this node.
     installed_pod_cidrs: Vec<IpNet>,
     wiring: Option<Wiring>,
     changes: usize,
@@ -154,8 +155,8 @@ impl Router {
         })
     }
 
-    /// Reads the `podCIDRs` that are already in use from the node's installed CNI configuration `list`. If such a
-    /// `podCIDR` lies inside a larger LAN, `synchronize` warns instead of refusing it.
+    /// Reads the `podCIDRs` from the node's installed CNI configuration `list`. If such a `podCIDR` lies inside a
+    /// larger LAN, `synchronize` warns instead of refusing it.
     pub fn note_installed(&mut self, list: &Value) {
         let ranges = list["plugins"][0]["ipam"]["ranges"].as_array().into_iter().flatten();
         self.installed_pod_cidrs = ranges.filter_map(|set| set[0]["subnet"].as_str()?.parse().ok()).collect();
@@ -440,8 +441,8 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     Ok(this)
 }
 
-/// Refuses a `podCIDR` of this node that overlaps the nodes' own network. The node takes the `podCIDR`'s first address
-/// as the pods' gateway, and a router may already have that address.
+/// Refuses a `podCIDR` of this node that overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
+/// first address as the pods' gateway, and a router may already have that address.
 ///
 /// A `podCIDR` that is already in use is only reported, so that the node's running pods stay connected.
 fn check_pod_cidrs(
@@ -455,7 +456,8 @@ fn check_pod_cidrs(
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
         // COMPAT(0.3.0): that release accepted a podCIDR that is part of a larger LAN subnet. Such clusters work, so
-        // only warn if the node's CNI configuration already has this podCIDR.
+        // only warn if the node's CNI configuration already has this podCIDR, and no address or subnet of the underlay
+        // lies within the podCIDR.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
             problems.push(overlap.to_warning());
             continue;

@@ -26,14 +26,14 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
 /// How long this host waits for the other hosts' gossip state before it advertises its own endpoints.
 ///
-/// [`number_endpoints`] needs that state to choose sequence numbers. A container that has moved here needs a higher
-/// number than on its old host, and other containers must keep their numbers from before the agent's restart.
+/// Of two endpoints with one address, the higher sequence number wins. [`number_endpoints`] needs that state to give a
+/// moved container a higher number than on its old host, and to keep the other numbers across a restart of the agent.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
 const VISIT_TIME: Duration = Duration::from_secs(10);
-/// How long a container may take to appear in the kernel after the agent has accepted its ADD. After that time, the ADD
+/// How long a container may take to appear in the kernel after the agent has admitted its ADD. After that time, the ADD
 /// counts as failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many hosts are asked at once for missing endpoints. Each answers with the endpoints of all hosts.
@@ -50,8 +50,8 @@ pub(super) enum ReadScope {
 /// The networks whose endpoints this host receives.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether this host's networks have been read from the kernel. If that takes longer than [`JOIN_TIMEOUT`], the
-    /// host is advertised without networks.
+    /// Whether `publish` has received this host's networks. If reading them from the kernel takes longer than
+    /// [`JOIN_TIMEOUT`], the host is advertised without networks.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -67,7 +67,7 @@ pub(super) struct Subscription {
     pub(super) has_joined: bool,
     /// The last time at which no live host's endpoints were missing here.
     complete: Instant,
-    /// When the agent accepted each ADD whose container is not in `local` yet, the earliest first.
+    /// The times at which the agent admitted the ADDs whose containers are not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,
 }
 

@@ -122,7 +122,7 @@ impl HostFirewall {
             }
         }
 
-        // Make ADD search for stale rules from a restored ruleset, in two cases:
+        // `has_met_loaded_rules` makes ADD search for stale rules from a restored ruleset. Set it in two cases:
         // - `is_loaded` has found a set element that `nft -f` has restored.
         // - `acceptPublishedPorts` is false. Old rules from `iptables-restore` could reopen the ports, and `is_loaded`
         //   cannot detect such rules.
@@ -145,9 +145,9 @@ impl HostFirewall {
     }
 }
 
-/// Returns the subnets that have orphaned accept rules in other programs' firewalls.
+/// Returns the subnets that have unrecorded accept rules in other programs' firewalls.
 ///
-/// cnm records each subnet's accept rules by an empty chain in `inet cnm`. The rules are orphaned if that chain is
+/// cnm records each subnet's accept rules by an empty chain in `inet cnm`. The rules are unrecorded if that chain is
 /// gone. `comments` holds the comments of the accept rules in iptables.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
@@ -159,6 +159,7 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
     let mut subnets = Vec::new();
     for comment in comments.iter().filter(|comment| !recorded_comments.contains(comment.as_str())) {
         let Some(ForwardAccept { device, subnet, comment, .. }) = parse_comment(comment) else { continue };
+        // The rules are redundant if recorded rules accept the same subnet on the same device.
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };

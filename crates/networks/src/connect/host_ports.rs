@@ -1,7 +1,7 @@
 //! Checks that no process on the host and no other container uses a port that `cnm connect` is about to publish.
 //!
-//! The plugins cannot make this check: podman and nerdctl bind the ports themselves before they call a plugin, so every
-//! port would seem to be in use.
+//! The plugins cannot check for listening processes: podman and nerdctl bind the ports themselves before they call a
+//! plugin, so every port would seem to be in use.
 
 use std::io::ErrorKind::AddrInUse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -20,9 +20,9 @@ const DNS_PORT: u16 = 53;
 
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
-/// `held` lists the ports that other containers publish with nftables or iptables. `portmap` alone would miss some
-/// conflicts, because it reads the rules of only one of these two backends. `default` is the network's address for
-/// mappings without `hostIP`.
+/// `held` lists the ports that other containers publish with nftables or iptables. The plugin `portmap` also looks for
+/// such conflicts, but it reads the rules of only one of these two backends. `default` is the host address at which the
+/// network publishes mappings without `hostIP`.
 pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
     // their gateway addresses. Those sockets must not prevent publishing port 53.

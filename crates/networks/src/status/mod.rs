@@ -120,9 +120,10 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
-        let is_cut_off = is_agent_down && definitions::definition(network).is_some();
-        let error = if is_cut_off { None } else { examine_cni_status(findings, runtime, network).err() };
-        let can_start = !is_cut_off && error.is_none();
+        // Only an overlay that uses `overlay-agent` has a `definition`.
+        let lacks_agent = is_agent_down && definitions::definition(network).is_some();
+        let error = if lacks_agent { None } else { examine_cni_status(findings, runtime, network).err() };
+        let can_start = !lacks_agent && error.is_none();
         if let Some(error) = error {
             let severity = if is_used(runtime, network, &attachments) { Severity::Error } else { Severity::Warning };
             findings.add(Problem { severity, ..network_problem(name, error) });
@@ -146,8 +147,8 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
 
     // List the containers without a saved CNI result as "not examined".
     containers::note_unsaved(findings, &attachments, None);
-    let examined = report.add_host();
-    report.findings.note("firewall chains that drop by default", examined);
+    let host_result = report.add_host();
+    report.findings.note("firewall chains that drop by default", host_result);
     report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
 }

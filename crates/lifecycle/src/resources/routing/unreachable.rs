@@ -1,8 +1,8 @@
 //! Routes of type `unreachable` with a very high metric. While a subnet has no better route, the kernel refuses packets
 //! to the subnet instead of sending them through the default route.
 //!
-//! Such routes have no link, so `Kernel::routes` lists them under link index 0. The metric is a hash that identifies
-//! the route's network or attachment.
+//! Such routes have no link, so `Kernel::routes` lists them under link index 0. The metric (`priority`) is a hash that
+//! identifies the route's network or attachment.
 
 use cni::Error;
 use model::errno::ESRCH;
@@ -19,7 +19,7 @@ pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> R
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
 }
 
-/// Deletes a network's `unreachable` routes on the host.
+/// Deletes a network's `unreachable` routes on the host. `is_last_resort_of` recognises them by their metric.
 pub(crate) fn delete_all(kernel: &mut dyn Kernel, network: &str) -> Result<(), Error> {
     delete(kernel, Netns::Host, |route| route.is_last_resort_of(network))
 }

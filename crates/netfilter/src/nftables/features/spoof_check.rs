@@ -18,7 +18,7 @@ const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
     Set { table: BRIDGE, name, key, value: Value::None, intervals: false, anonymous: 0 }
 }
 
-/// The two sets of `macspoofchk`. Each element belongs to one endpoint, and is deleted with that endpoint.
+/// The two sets of `macspoofchk`. Each element belongs to one attachment, and is deleted with that attachment.
 pub(crate) const SETS: [&Set; 2] = [&SOURCES, &PORTS];
 
 pub(crate) static BASE: Base = Base {

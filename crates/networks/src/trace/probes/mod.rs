@@ -41,6 +41,7 @@ pub struct Probes {
     pub ports: Vec<ProbedConnection>,
     /// What could not be probed, with the reason.
     pub not_probed: Vec<String>,
+    /// The networks whose containers cannot open a connection to the outside.
     #[serde(skip)]
     pub(crate) cut_off: Vec<CutOff>,
     /// Each warning with the name of its network.
