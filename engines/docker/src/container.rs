@@ -139,7 +139,7 @@ fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &Cont
     let repaired = repair(runtime, &Locator::default(), &attachment, RepairMode::Everything)
         .and_then(|report| if report.errors.is_empty() { Ok(()) } else { Err(join_errors(&report.errors)) });
     let repaired = repaired.and(add_link_local_addresses(&attachment, container));
-    // Save the attachment last. As long as its file lacks the container's names, `cnm check` knows that this update is
+    // Save the attachment last. As long as its file has `STARTING_UNTIL`, `cnm check` knows that this update is
     // unfinished: it waits for the update, or repeats it if this process is killed.
     runtime.cache.write(&attachment).and(repaired).and(remembered)
 }
@@ -186,7 +186,7 @@ pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &Conta
     capabilities.insert(DOCKERS_PORTS.into(), local.into());
 }
 
-/// Whether the routing mesh can publish a port on all hosts: the port must be TCP, and not bound to one host address.
+/// Whether the option `ingress` can publish a port on all hosts: the port must be TCP, and not bound to one address.
 ///
 /// UDP does not work, because the container would send its replies by its default route. That route leads to
 /// `docker_gwbridge` instead of back into the overlay.

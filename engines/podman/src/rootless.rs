@@ -1,5 +1,4 @@
-//! Refuses overlays for rootless podman. It runs drivers in a private network namespace, which other hosts cannot
-//! reach.
+//! Refuses overlays for rootless podman, which runs drivers in a network namespace that other hosts cannot reach.
 
 use cni::{Code, Error};
 use libcni::runtime::is_rootless_podman;

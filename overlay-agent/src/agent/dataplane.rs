@@ -46,11 +46,11 @@ impl Dataplane {
     /// Advertises the changes of this host's containers. Also rewrites the entries for remote containers, unless the
     /// kernel's notifications in `received` concern only local containers.
     pub(super) async fn update(&mut self, received: Option<&Received>, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let updated = match received {
+        let after_local_change = match received {
             Some(received) => self.kernel.update_local(received, cluster.remote())?,
             None => None,
         };
-        let mut networks = match updated {
+        let mut networks = match after_local_change {
             Some(networks) => networks,
             None => self.write_all_remote(cluster)?,
         };
@@ -61,7 +61,7 @@ impl Dataplane {
             self.ingress.add_local(&cluster.ingress_networks(), &mut networks, cluster.remote(), &self.kernel);
         self.note_failure(ports_result);
 
-        self.publish(networks, cluster).await
+        self.advertise(networks, cluster).await
     }
 
     /// Advertises the ports that this host's containers have published.
@@ -73,7 +73,7 @@ impl Dataplane {
             warn!("{error}; the agent tries again within ten seconds");
         }
 
-        self.publish(networks, cluster).await?;
+        self.advertise(networks, cluster).await?;
         self.write_ingress(cluster);
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Dataplane {
         }
     }
 
-    async fn publish(&mut self, networks: LocalNetworks, cluster: &mut Cluster) -> anyhow::Result<()> {
+    async fn advertise(&mut self, networks: LocalNetworks, cluster: &mut Cluster) -> anyhow::Result<()> {
         if networks != self.local {
             self.local = networks;
             cluster.publish(&self.local).await?;
@@ -119,6 +119,7 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
+        // The networks in which this host has claimed a host subnet are known to use the agent, not EVPN.
         self.kernel.claimed = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();

@@ -127,7 +127,7 @@ the VXLAN device are deleted with the last container.";
 
         // A control plane (`overlay-agent` or EVPN) finds local containers in the bridge's static FDB and neighbour
         // entries, and adds the entries for remote containers. Without a control plane, this plugin adds the remote
-        // entries from its configuration.
+        // entries from its configuration. `exact` deletes the entries that flood frames to unlisted hosts.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
@@ -137,7 +137,7 @@ the VXLAN device are deleted with the last container.";
             ]);
         }
 
-        // If the underlay is a VPN, these routes keep VXLAN packets off the default route while the VPN is down.
+        // If the underlay is a VPN, `unreachable` routes keep VXLAN packets off the default route when the VPN is down.
         network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
         // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
         // configured.
@@ -171,6 +171,8 @@ the VXLAN device are deleted with the last container.";
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
+        // cnm sets this flag when it sets up an overlay without a container, perhaps before Docker starts. If Docker
+        // found forwarding enabled, it would not set the FORWARD chain's policy to DROP.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }

@@ -47,6 +47,7 @@ pub(crate) fn wait_up(sockets: &mut Sockets, name: &LinkName) -> Result<Link, Ke
 
         wait_readable(&events, remaining).map_err(failed)?;
         let received = events.receive_now(|message| {
+            // Skip a notification whose operational state is missing or unknown (0).
             if let Some(event) = parse(&message).filter(|event| event.index == link.index && event.operstate != 0) {
                 link = event;
             }

@@ -105,14 +105,14 @@ impl Route {
         Self { priority: last_resort_metric(network), ..Self::new(subnet.trunc(), None) }
     }
 
-    /// Returns whether this is one of the network's fallback routes, as created by `Route::unreachable`.
+    /// Returns whether this is one of the network's routes of last resort, as created by `Route::unreachable`.
     #[must_use]
     pub fn is_last_resort_of(&self, network: &str) -> bool {
         self.link == 0 && self.priority == last_resort_metric(network)
     }
 }
 
-/// Returns the metric that identifies a network's `unreachable` fallback routes. It is at least 2^31, so routes of the
+/// Returns the metric that identifies a network's routes of last resort. It is at least 2^31, so routes of the
 /// kernel and of administrators take precedence.
 fn last_resort_metric(network: &str) -> u32 {
     // `network_group` serves as a hash of the network's name.

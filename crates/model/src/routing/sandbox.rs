@@ -17,7 +17,7 @@ pub struct SourceRouting {
     pub sources: Vec<Source>,
     /// The routing table for packets from the link's addresses. cnm does not change the routes in this table.
     ///
-    /// With `None`, cnm picks an unused table for each address, and moves the link's routes there.
+    /// With `None`, cnm picks an unused table for each address, and copies the link's routes there.
     pub table: Option<u32>,
     /// Which of the link's routes stay in the table `main` after they are copied to the link's own table.
     pub kept: KeptRoutes,
@@ -34,7 +34,7 @@ pub enum KeptRoutes {
     All,
 }
 
-/// A container address with source-based routing: packets from this address leave by the interface that has it.
+/// A container address with source-based routing: packets from this address leave by the link that has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Source {
     /// The address, with the prefix length of its subnet.

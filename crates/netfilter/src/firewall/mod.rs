@@ -83,9 +83,9 @@ impl Firewall for HostFirewall {
         }
 
         // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
-        // of the map `chain_users`, which records who needs each chain. So search only after a sign of change:
-        // - Installing the rules has met a conflict, or has added an entry to `chain_users`.
-        // - The chains were restored from a saved ruleset.
+        // of the map `chain_users`, which records each chain's owners. So search only after a sign of change:
+        // - Installing the rules has met a conflict, or has added an owner to `chain_users`.
+        // - `nft -f` has loaded the chains from a saved ruleset.
         // - `compare` has found a difference.
         // - `acceptPublishedPorts` has changed.
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
@@ -193,6 +193,7 @@ impl Firewall for HostFirewall {
                 let mut errors = Errors::default();
                 let mut nft = errors.take(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
+                    // `upgrade` skips tables that are marked as current, but an old plugin may have added chains since.
                     errors.add(nft.once_per_generation("upgrade", upgrade_all));
                     errors.add(ruleset::remove_invalid(nft, network, &tags, &backends::delete_accepts(network)));
                     // Complete this network's pending removals from firewalld's zones.

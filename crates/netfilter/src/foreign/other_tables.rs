@@ -133,12 +133,12 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
         // `with_settings` fills in each subnet's `acceptPublishedPorts`.
         for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.sees(accept.family())) {
             let (all, default) = chain.read(nft, accept.family())?;
-            let is_untouched = chain.is_untouched(nft, accept.family())?;
-            let wanted = if is_untouched { Vec::new() } else { rules(accept, table.family) };
+            let is_forbidden = chain.is_untouched(nft, accept.family())?;
+            let wanted = if is_forbidden { Vec::new() } else { rules(accept, table.family) };
             let existing = Vec::from_iter((0..all.len()).filter(|index| all[*index].comment == accept.comment));
 
             let subnet = accept.subnet;
-            let difference = if is_untouched && !existing.is_empty() {
+            let difference = if is_forbidden && !existing.is_empty() {
                 format!("accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables")
             } else if existing.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")

@@ -341,7 +341,7 @@ impl Element {
         self.set.name == other.set.name && self.key == other.key
     }
 
-    /// Whether the key ranges of two elements overlap. In a concatenated key, the ranges of all fields must overlap.
+    /// Whether the key ranges of two elements overlap. In a concatenated key, the ranges of all parts must overlap.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let end = self.end.as_ref().unwrap_or(&self.key);
         let other_end = other.end.as_ref().unwrap_or(&other.key);

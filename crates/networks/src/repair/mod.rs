@@ -51,7 +51,7 @@ pub enum Outcome {
 /// the order of the saved results.
 ///
 /// # Errors
-/// If the attachments cannot be read, or the host cannot join a network with `ingress`.
+/// If the attachments cannot be read, or the links and rules of an overlay with `ingress` cannot be created.
 pub fn repair(runtime: &Runtime, network: Option<&str>, mode: RepairMode) -> Result<Vec<(Attachment, Outcome)>, Error> {
     if mode != RepairMode::DryRun {
         daemon_socket::kill_hung_daemons().for_each(|name| {
@@ -133,12 +133,13 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
     networks
 }
 
-/// Advertises the local overlays that the cluster does not know yet. They were created while `overlay-agent` was not
-/// running, or by an earlier version of cnm.
+/// Sends the cluster the missing *definitions* of local overlays: the settings that all hosts must share.
+///
+/// A definition is missing if the overlay was created while `overlay-agent` was not running, or by an earlier cnm.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
     // Keep the networks that cnm, podman or Docker has created, that use `overlay-agent` (only those have a
-    // `definition`), and whose options the agent has not saved.
+    // `definition`), and whose definition the agent has not saved.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::definition(network).is_some()
@@ -156,7 +157,7 @@ fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
 /// and after podman has created such an overlay. `name` selects one network.
 ///
 /// # Errors
-/// If the host cannot join a network.
+/// If the host cannot join an overlay, that is, create the overlay's links and rules.
 pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<(), Error> {
     let is_selected = |network: &NetworkConfig| name.is_none_or(|name| network.name == name);
     define_missed_overlays(runtime)?;
@@ -220,9 +221,9 @@ fn repair_attachment(
 
     // Reorder the default routes only if cnm manages the interface (`Marked`: it has cnm's name or alias). The
     // namespace must also still be at its saved path, because `GatewayOrder` opens that path.
-    let is_at_saved_path = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
+    let can_reorder = endpoint.link_state == LinkState::Marked && endpoint.netns == attachment.netns;
     let is_repaired = report.not_checked.is_none() && report.errors.is_empty() && !report.is_disconnected;
-    if mode != RepairMode::HostOnly && is_at_saved_path && is_repaired {
+    if mode != RepairMode::HostOnly && can_reorder && is_repaired {
         let ordered = repair_gateway_order(runtime, &attachment, host_attachments, mode, &mut report.differences);
         report.errors.extend(ordered.err());
     }

@@ -141,6 +141,7 @@ impl Ends<'_> {
         let note = failure.as_ref().map(|cause| format!("{}; using the address of the container {name}", cause.text));
         match (self.containers.find(name)?, failure) {
             (Some(Source::Container(server, _)), _) => Ok(Server::At(server.addresses, note)),
+            // The container uses the host's network namespace.
             (Some(_), _) => Ok(Server::At(self.host_addresses_for(source), note)),
             (None, Some(cause)) => Ok(Server::Unresolved(cause)),
             (None, None) if name.contains('/') => {

@@ -19,9 +19,10 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that need a forwarding chain for themselves. Usually, such chains belong to a whole network.
+/// The endpoints that own chains of the plugin `firewall`. Usually, the whole network owns these chains.
 ///
-/// Searching the map [`CHAIN_OWNERS`] for an endpoint's chains is slow, so DEL does it only for endpoints in this set.
+/// The map [`CHAIN_OWNERS`] records the owners of each chain. Searching that map is slow, so DEL does it only for
+/// endpoints in this set.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.

@@ -8,6 +8,8 @@
 //! container publishes it on two networks, or a second container waits for it. `owner` is the attachment for which the
 //! plugin runs, and `tag` is its hash. The map `publishers` lists each attachment's host ports as numbered ranges, so
 //! that DEL finds them without a dump.
+//!
+//! A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
 
 pub(crate) mod conditions;
 mod entry;
@@ -66,8 +68,8 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // The map `publishers` lists each attachment's host ports as ranges. `count` is this attachment's number of ranges
-    // after the previous chunk. `listed` holds the ports that were in its ranges before this call.
+    // Each transaction publishes one chunk of the ports. `count` is the attachment's number of port ranges in the map
+    // `publishers` after the previous chunk. `listed` holds the attachment's ports in that map before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
@@ -186,7 +188,7 @@ pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> 
     Ok(!ranges.is_empty() || has_conditions)
 }
 
-/// Deletes an attachment's published ports, and returns the deleted port mappings. For an attachment without ports,
+/// Deletes an attachment's published ports, and returns their redirections. For an attachment without ports,
 /// this takes only one netlink round trip.
 pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, KernelError> {
     let mut deleted = Vec::new();

@@ -36,8 +36,8 @@ use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set,
 /// chain.
 const VERSIONS: &str = "layout-";
 
-/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. Every
-/// forwarded packet passes this chain.
+/// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. The
+/// upgrade deletes it, because every forwarded packet would have to pass this extra chain.
 const LOOPBACK_CHAIN: &str = "publish-loopback";
 
 const TABLES: [Table; 2] = [INET, BRIDGE];
@@ -215,6 +215,7 @@ impl Upgrade {
             if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
                 self.new.add_base(base);
             } else if parse_name(&name).is_none() && !name.starts_with(VERSIONS) && name != LOOPBACK_CHAIN {
+                // Keep the chain: the administrator, another program or another module writes its rules.
                 continue;
             }
             self.has_layout_1_names |= renamed.is_some() || parse_layout_1_name(&name).is_some();
@@ -263,8 +264,8 @@ impl Upgrade {
             let Some(tag) = OwnerTag::read(&address.comment) else { continue };
             let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
 
-            // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if this set
-            // element contains the current handle of firewalld's nftables table. No table has the handle 0.
+            // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if the set
+            // `firewalld_subnets` lists the address with the handle of firewalld's table. No table has the handle 0.
             self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
             // Layout 1 does not record the address's interface, so the name is empty.
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
