@@ -16,6 +16,7 @@ use crate::arguments::NetworkCommand;
 /// Re-executes `cnm` in rootless podman's namespaces if the command concerns the user's rootless networks. Otherwise
 /// does nothing.
 pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> Result<(), Error> {
+    // `None` means that the command touches no containers. An empty list stands for all networks.
     let Some(names) = command.networks() else { return Ok(()) };
     if is_root() {
         return Ok(());
@@ -23,8 +24,8 @@ pub(crate) fn enter_namespaces(runtime: &Runtime, command: &NetworkCommand) -> R
 
     let mut networks = store::read_networks(runtime)?.networks;
     networks.retain(is_rootless);
-    let is_named = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());
-    if networks.is_empty() || !is_named {
+    let concerns_rootless = names.is_empty() || names.iter().any(|name| find_network(&networks, name).is_some());
+    if networks.is_empty() || !concerns_rootless {
         return Ok(());
     }
 

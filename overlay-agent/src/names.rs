@@ -2,7 +2,7 @@
 //!
 //! The plugin `dnsname` writes the names of this host's containers to files of the DNS server. The agent sends them to
 //! the other hosts, and writes the names that it receives to separate files. A container that is connected without
-//! `dnsname` has only the id and name in the alias of its link.
+//! `dnsname` is not in these files, so the agent sends only its id and name, read from its link's alias (`ifalias`).
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -20,11 +20,11 @@ use tracing::warn;
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// A host's round-trip time counts as changed only if it differs by more than this value plus 2 %. The time is stored
-/// in the DNS entries of that host's containers, so each change rewrites those entries.
+/// DNS entries include the round-trip time to the container's host, so that the nearest container is listed first. They
+/// are rewritten only if that time changes by more than this value plus 2 %.
 const JITTER: Duration = Duration::from_micros(500);
 
-/// Access to the DNS server's files, as a trait that the simulation can replace.
+/// Access to the DNS server's files, as a trait that tests can replace.
 pub(crate) trait NameFiles {
     /// Returns the DNS names of a network's local containers, by address.
     fn local_names(&self, network: &str) -> Result<BTreeMap<IpAddr, Vec<String>>, KernelError>;
@@ -151,7 +151,7 @@ pub(crate) fn write_remote(
     files.remove_remote_except(&Vec::from_iter(networks.values().map(|network| network.definition.name.as_str())))
 }
 
-/// Writes the names of changed containers on other hosts.
+/// Writes the names of changed containers on other hosts. `changes` has their old state, and `remote` the new state.
 pub(crate) fn change_remote(
     files: &dyn NameFiles,
     networks: &LocalNetworks,

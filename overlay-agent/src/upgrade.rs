@@ -17,7 +17,7 @@ pub(crate) fn agent_version(advertised: Option<&str>) -> String {
 }
 
 /// Whether another host's agent is 0.1.0-beta or 0.1.0. These versions take their tunnel address from the default
-/// route, and do not answer port tests.
+/// route, and do not answer the probes with which an agent tests another host's VXLAN port.
 pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }

@@ -2,8 +2,8 @@
 //!
 //! Gossip forgets an unreachable host quickly, but that host's claims must stay valid. A claim is a host's reservation
 //! of host subnets: the ranges of an overlay's subnet from which only that host assigns addresses. So live hosts
-//! advertise the records of unreachable ("absent") hosts on their behalf. A host that has left or was removed keeps a
-//! tombstone (a "removal"), which overrides its older records.
+//! advertise the records of unreachable ("absent") hosts on their behalf. If a host has left or was removed, the others
+//! keep a tombstone (a "removal") for it, which overrides its older records.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,8 @@ const ADVERTISED_REMOVALS: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// The saved hosts, if all of them had expired at the agent's start. That means that this host was off for 30 days.
+    /// The saved hosts, if all had expired at the agent's start. They show that this host is not new, but was off for
+    /// 30 days.
     pub(super) lost: Vec<KnownHost>,
 }
 
@@ -133,8 +134,8 @@ impl KnownHosts {
         }
     }
 
-    /// Returns the unreachable hosts that new members must learn about: hosts with host subnets, and hosts that went
-    /// down within the last day.
+    /// Returns the unreachable hosts that new members must learn about: hosts that went down within the last day, and
+    /// hosts with host subnets, whether claimed or derived from a tunnel address (`vteps`).
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
@@ -173,10 +174,10 @@ impl KnownHosts {
 impl KnownHost {
     /// Whether this entry is a tombstone that still excludes `member`, although `member` sends heartbeats again.
     ///
-    /// Other hosts may have taken the removed host's subnets, and the older reservation of a subnet wins. So the host
-    /// is accepted back only after it has dated its reservations later than its removal.
+    /// Other hosts may have claimed the removed host's subnets, and the older claim to a subnet wins. So the removed
+    /// host is accepted back only after it has dated its claims later than its removal.
     pub(super) fn overrides(&self, member: &Member) -> bool {
-        // `times` has the start of each reservation, and a tombstone's `last_heartbeat` is the date of the removal.
+        // `times` has the start of each claim, and a tombstone's `last_heartbeat` is the date of the removal.
         // Agents before 0.2.0 do not know about removals, so they are accepted back at once.
         let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed

@@ -2,9 +2,9 @@
 //! library chitchat: one for the cluster's membership, and one for each network.
 //!
 //! Each process has a random session id. A datagram contains the session ids of its sender and of its receiver. If the
-//! receiver's id is wrong, the receiver refuses the datagram, and answers with a handshake, which has the right id. A
-//! handshake is a datagram without a gossip message (`parts == 0`). So recorded datagrams cannot be replayed to a later
-//! process, and no clock is needed.
+//! receiver's id is wrong, the receiver refuses the datagram. So recorded datagrams cannot be replayed to a later
+//! process, and no clock is needed. The receiver answers with a *handshake*, which has the right id. A gossip message
+//! is split into `parts` datagrams; a handshake carries no message, and has `parts == 0`.
 
 mod datagram;
 mod hello;
@@ -45,8 +45,8 @@ const MAX_WAITING_MESSAGES: usize = 256;
 /// The size limit of decompressed messages, in bytes. chitchat's messages are a little shorter.
 const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
-/// The value of `Header::instance` that marks a request for a port test instead of a gossip message. The field
-/// otherwise holds 0 or a 24-bit VNI, so the value cannot collide.
+/// The `Header::instance` of a request for a *port test*, which checks that UDP packets pass between two hosts' VXLAN
+/// ports. Gossip messages have 0 or a 24-bit VNI in that field.
 const PORT_TEST: u32 = u32::MAX - 7;
 
 /// A received message, decoded and as bytes.
@@ -123,8 +123,7 @@ impl Port {
         self.send(to, PORT_TEST, test.to_be_bytes().into());
     }
 
-    /// Subscribes to other hosts' requests to test whether their packets reach this host's UDP ports. Each received
-    /// value is the id of one test.
+    /// Subscribes to other hosts' requests for port tests. Each received value is the id of one test.
     pub(crate) fn port_tests(&self) -> broadcast::Receiver<u64> {
         self.port_tests.subscribe()
     }
@@ -242,7 +241,7 @@ impl<D: Datagrams> Worker<D> {
                 }
                 message = outgoing.recv() => match message {
                     Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
-                    Some(Outgoing::Greeting(to)) => self.send_empty(to, 0).await,
+                    Some(Outgoing::Greeting(to)) => self.send_handshake(to, 0).await,
                     None => return,
                 },
                 received = self.datagrams.recv_from(&mut buffer) => match received {
@@ -263,7 +262,7 @@ impl<D: Datagrams> Worker<D> {
         let session = peer.session;
         if session == 0 {
             peer.waiting.insert(instance, message);
-            return self.send_empty(to, 0).await;
+            return self.send_handshake(to, 0).await;
         }
 
         let message = match self.compressor.compress(&message) {
@@ -281,7 +280,7 @@ impl<D: Datagrams> Worker<D> {
 
     /// Sends a handshake, from which the receiver learns this process's session id. `session` is the receiver's session
     /// id, or 0 if it is unknown.
-    async fn send_empty(&mut self, to: SocketAddr, session: u64) {
+    async fn send_handshake(&mut self, to: SocketAddr, session: u64) {
         // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. A session id of
         // 0 means that this handshake does not answer a datagram, so there is no address to report.
         let seen = if session == 0 { None } else { Some(to) };
@@ -310,7 +309,7 @@ impl<D: Datagrams> Worker<D> {
             // datagram is itself such a reply, or two agents could answer each other forever.
             let is_answer = header.parts == 0 && header.to != 0;
             if !is_answer {
-                self.send_empty(from, header.from).await;
+                self.send_handshake(from, header.from).await;
             }
             return Err(Rejection::Unconfirmed);
         }
@@ -342,7 +341,7 @@ impl<D: Datagrams> Worker<D> {
         // Complete the handshake. The peer accepts this process's session id only from a datagram that also echoes the
         // peer's own session id.
         if is_new {
-            self.send_empty(from, header.from).await;
+            self.send_handshake(from, header.from).await;
         }
         let peer = self.peers.entry(from).or_default();
         for (instance, message) in std::mem::take(&mut peer.waiting) {

@@ -48,7 +48,7 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the value of `key`, or `None` if the key is missing or `null`. If the key is given twice, the last value
-    /// that is not `null` wins.
+    /// that is not `null` wins. Keys are case-insensitive, as in Go's decoder.
     ///
     /// # Errors
     /// Code 6 if this node is not an object.

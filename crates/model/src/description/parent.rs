@@ -36,16 +36,16 @@ impl Parent {
         }
     }
 
-    /// Returns the VLAN interface that ADD creates if the parent does not exist. `None` unless the name has the form
-    /// `eth0.10`.
+    /// Returns the VLAN interface that ADD creates if the parent does not exist: for `eth0.10`, VLAN 10 on the trunk
+    /// `eth0`. `None` if the name has another form, or the parent is not on the host.
     #[must_use]
     pub fn as_vlan(&self) -> Option<LinkSpec> {
-        let (parent, digits) = self.name.rsplit_once('.').filter(|(parent, _)| !parent.is_empty())?;
+        let (trunk, digits) = self.name.rsplit_once('.').filter(|(trunk, _)| !trunk.is_empty())?;
         let id: u16 = digits.parse().ok().filter(|id| (1..=4094).contains(id))?;
         if self.netns != Netns::Host || id.to_string() != digits {
             return None;
         }
-        let parent = Some(Self { name: parent.to_owned(), netns: Netns::Host });
+        let parent = Some(Self { name: trunk.to_owned(), netns: Netns::Host });
         Some(LinkSpec { up: true, parent, ..LinkSpec::new(&self.name, LinkKind::Vlan { id }) })
     }
 

@@ -101,12 +101,13 @@ impl Program {
 
 /// Returns the iptables variants that may hold rules of cnm or the reference plugins:
 ///
-/// - `iptables-nft`, if the caller says so in `nft`, which has one flag for IPv4 and one for IPv6.
+/// - `iptables-nft`, for each family in which the caller has found the wanted table or chain. `found_in_nft` is
+///   `[IPv4, IPv6]`.
 /// - `iptables-legacy`, for each family in which it has `table`.
-pub(crate) fn with_rules(nft: [bool; 2], table: &str) -> Vec<Program> {
+pub(crate) fn with_rules(found_in_nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
-        if nft[family as usize] {
+        if found_in_nft[family as usize] {
             programs.push(Program { variant: Variant::Nft, family });
         }
         if has_legacy_table(family, table) {

@@ -60,7 +60,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = unchecked_by_reason.values().sum();
-    // List the subject as "examined" only if some container was really checked.
+    // `cnm status` lists what it has examined. Add to that list only if some container was really checked.
     if broken.len() + not_broken.len() > unchecked {
         findings.note("the links, addresses and firewall rules of containers", Ok(()));
     }
@@ -144,6 +144,8 @@ fn examine_ended_holders(
         if held.iter().any(|held_port| held_port.port.target.0 == target) {
             continue;
         }
+        // Of the containers that publish the same port, the first gets the connections, and later ones wait.
+        // `saved_at`, the time of a container's cached result, shows which came first.
         let waits = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.is_at(ended.port.host)

@@ -23,7 +23,7 @@ type Addresses = BTreeMap<String, Option<SocketAddr>>;
 pub(in crate::cluster) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
-    /// When each seed was added by a reload of the configuration.
+    /// The seeds that a reload of the configuration has added, each with the time of that reload.
     added: BTreeMap<String, Instant>,
     _task: JoinSet<()>,
 }
@@ -65,7 +65,7 @@ impl Seeds {
 /// The last known address of a seed, and the schedule of its DNS lookups.
 struct Seed {
     address: Option<SocketAddr>,
-    /// When the seed's name is resolved again if the seed does not answer.
+    /// The earliest time for the next DNS lookup. A seed that answers is not looked up again.
     expires: Instant,
     /// The pause after the next lookup. It doubles each time, up to [`MAX_PAUSE`].
     pause: Duration,
@@ -106,7 +106,7 @@ async fn contact_seeds(
         }
 
         addresses.send_replace(seeds.iter().map(|(name, seed)| (name.clone(), seed.address)).collect());
-        // A new list of seeds ends the pause. An error means that `Seeds` was dropped.
+        // A new list of seeds starts the next round at once. An error means that `Seeds` was dropped.
         if let Ok(Err(_)) = tokio::time::timeout(INTERVAL, configured.changed()).await {
             return;
         }

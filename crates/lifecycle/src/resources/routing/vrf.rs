@@ -21,24 +21,24 @@ struct Vrf {
 }
 
 /// Creates the VRF if it is missing, and makes the link its port. Each step can be repeated.
-pub(crate) fn join(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
-    let was_port = delete_outdated_vrf(session, port)?;
-    let Vrf { index: vrf, table } = ensure(session, port)?;
-    let Some(link) = session.link(Netns::Sandbox, &port.link)? else {
-        return Err(Error::internal(format!("could not get link by name {}", port.link))
+pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Error> {
+    let was_in_deleted_vrf = delete_outdated_vrf(session, config)?;
+    let Vrf { index: vrf, table } = ensure(session, config)?;
+    let Some(link) = session.link(Netns::Sandbox, &config.link)? else {
+        return Err(Error::internal(format!("could not get link by name {}", config.link))
             .with_details("list vrf after the plugin that creates the interface"));
     };
 
     // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If an
     // earlier call has put the link into a VRF, the kernel may have deleted them already. In that case, use the
-    // addresses and routes that `port` lists.
-    let (addresses, routes) = if was_port || link.master == vrf {
-        (port.addresses.clone(), port.routes.clone())
+    // addresses and routes that `config` lists.
+    let (addresses, routes) = if was_in_deleted_vrf || link.master == vrf {
+        (config.addresses.clone(), config.routes.clone())
     } else if link.master == 0 {
         removed_by_kernel(session.kernel, &link)?
     } else {
         let master = session.kernel.link(Netns::Sandbox, &LinkName::Index(link.master))?.unwrap_or_default();
-        return Err(Error::internal(format!("interface {} has already a master set: {}", port.link, master.name))
+        return Err(Error::internal(format!("interface {} has already a master set: {}", config.link, master.name))
             .with_details(
                 "an interface can belong to one bridge or VRF; remove vrf, or the earlier plugin that sets the master",
             ));
@@ -79,17 +79,18 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes the VRF if its routing table differs from the configured table. Returns whether the VRF was deleted.
+/// Deletes the VRF if its routing table differs from the configured table, and the container's link is its only port.
+/// Returns whether the VRF was deleted.
 ///
-/// The container's link must be the VRF's only port, which shows that an earlier ADD for this link created the VRF.
-fn delete_outdated_vrf(session: &mut Session<'_>, port: &VrfPort) -> Result<bool, Error> {
-    let Some(vrf) = session.link(Netns::Sandbox, &port.vrf)? else { return Ok(false) };
-    if !matches!((&vrf.kind, port.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
+/// The second condition shows that an earlier ADD for this link created the VRF.
+fn delete_outdated_vrf(session: &mut Session<'_>, config: &VrfPort) -> Result<bool, Error> {
+    let Some(vrf) = session.link(Netns::Sandbox, &config.vrf)? else { return Ok(false) };
+    if !matches!((&vrf.kind, config.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {
         return Ok(false);
     }
 
     let ports = session.kernel.links(Netns::Sandbox, vrf.index)?;
-    let is_only_port = matches!(ports.as_slice(), [only] if only.name == port.link);
+    let is_only_port = matches!(ports.as_slice(), [only] if only.name == config.link);
     if is_only_port {
         session.apply(Netns::Sandbox, Change::DeleteLink(LinkName::Index(vrf.index)))?;
         session.forget();
@@ -98,10 +99,10 @@ fn delete_outdated_vrf(session: &mut Session<'_>, port: &VrfPort) -> Result<bool
 }
 
 /// Creates the VRF if it is missing, brings it up, and returns its link index and routing table.
-fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
-    let name = &port.vrf;
+fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
+    let name = &config.vrf;
     if session.link(Netns::Sandbox, name)?.is_none() {
-        let table = match port.table {
+        let table = match config.table {
             Some(table) => table,
             None => unused_table(session.kernel)?,
         };
@@ -120,7 +121,7 @@ fn ensure(session: &mut Session<'_>, port: &VrfPort) -> Result<Vrf, Error> {
         return Err(Error::config(format!("vrfname: {name} is not a VRF"))
             .with_details("the sandbox already has an interface of this name: choose another vrfname"));
     };
-    if port.table.is_some_and(|wanted| wanted != table) {
+    if config.table.is_some_and(|wanted| wanted != table) {
         return Err(Error::config(format!("VRF {name} already exist with different routing table {table}"))
             .with_details("networks that share a VRF need the same value for the key table, or must omit it"));
     }
@@ -160,10 +161,10 @@ fn removed_by_kernel(kernel: &mut dyn Kernel, link: &Link) -> Result<(Vec<Addres
 }
 
 /// Checks that the link is a port of the VRF. Addresses and routes are checked by the plugin that has created them.
-pub(crate) fn check(session: &mut Session<'_>, port: &VrfPort) -> Result<(), Error> {
-    let VrfPort { vrf: name, link, .. } = port;
+pub(crate) fn check(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Error> {
+    let VrfPort { vrf: name, link, .. } = config;
     let vrf = session.link(Netns::Sandbox, name)?.ok_or_else(|| missing(format!("VRF {name} in the sandbox")))?;
-    match (vrf.kind, port.table) {
+    match (vrf.kind, config.table) {
         (LinkKind::Vrf { table }, wanted) if wanted.is_none_or(|wanted| wanted == table) => {}
         (LinkKind::Vrf { table }, Some(wanted)) => {
             return Err(drift(format!("VRF {name} in the sandbox"), format!("has table {table}, not {wanted}")));

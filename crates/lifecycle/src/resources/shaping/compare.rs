@@ -8,6 +8,9 @@ use super::{find_port, ifb};
 use crate::errors::drift;
 
 /// Checks that the kernel's qdiscs enforce an attachment's configured rate limits.
+///
+/// Traffic to the container is limited at `port`, the host's end of the veth pair. A root qdisc limits only what its
+/// link sends, so traffic from the container is redirected from `port` to an ifb device, and limited there.
 pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<(), Error> {
     let port = find_port(kernel, shaping)?;
     let at_port = kernel.qdiscs(port.index)?;
@@ -30,7 +33,8 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     }
 }
 
-/// Checks that a link's root qdisc enforces the configured rate limit.
+/// Checks that a link's root qdisc enforces the configured rate limit. `address` says whether a packet's source or
+/// destination is compared with the subnets in `limited`.
 fn check_root(
     name: &str,
     qdiscs: &Qdiscs,
@@ -49,8 +53,8 @@ fn check_root(
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
         (RootQdisc::Htb { filters, .. }, Some((default, subnets, class))) => {
             let unfiltered_subnet = subnets.iter().find(|subnet| {
-                // A filter on the destination address is always valid: the reference plugin uses it for both incoming
-                // and outgoing traffic.
+                // Besides a filter on `address`, accept one on the destination address: the reference plugin uses that
+                // for both incoming and outgoing traffic.
                 let same = |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == class;
                 !filters
                     .iter()

@@ -181,7 +181,8 @@ pub fn configuration(driver: Driver, network: &PodmanNetwork) -> Result<Conflist
 
     let mut conflist = new.conflist()?;
     conflist.mark_created_by_podman(&network.id, &user_options);
-    // Replace the placeholder `mtu=0` with the MTU of the running containers, or else of the uplink.
+    // When cnm's driver creates a bridge network, it saves the placeholder `mtu=0` to postpone the choice until a
+    // container starts. Choose the MTU of the running containers, or else of the uplink.
     // COMPAT(0.1.0-beta): that version saves no placeholder, so its networks keep the kernel's default MTU.
     conflist.choose_postponed_mtu();
     if is_rootless_podman() {

@@ -22,8 +22,9 @@ const ANNOTATION: &str = "cnm.dev/pod-network";
 /// The page size for listing nodes. Node objects are large, so small pages limit the memory usage.
 const PAGE_SIZE: u32 = 50;
 /// The timeout of a watch request, in seconds. The API server ends the request after this time, so a connection that
-/// stays silent for longer must be broken.
+/// stays silent for longer has failed.
 const WATCH_SECONDS: u32 = 50;
+/// The timeout for patching a node. It also limits connecting to the API, and the test request in `answers`.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the client of the Kubernetes API.
