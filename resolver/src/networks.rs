@@ -19,10 +19,10 @@ use crate::network::NetworkIndex;
 
 /// Two changes of a file within this time can get the same modification time.
 const MTIME_GRANULARITY: Duration = Duration::from_millis(20);
-/// After checking a network's files, the resolver uses its cache for this many times as long as the check took. So the
-/// checks take at most 4 % of the time.
+/// After checking a network's files, the resolver pauses the checks and uses its cache. The pause is the check's
+/// duration times this factor: 24 ms after a check of 1 ms, so that the checks take 4 % of the time.
 const PAUSE_FACTOR: u32 = 24;
-/// The bounds of the pause between two refreshes of a network.
+/// The bounds of the pause between two checks of a network's files.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
@@ -74,8 +74,8 @@ struct WatchedNetwork {
     hosts_version: Option<FileVersion>,
     /// The files with the remote containers, one per host, by file name.
     hosts: HashMap<OsString, IndexedFile>,
-    /// Until this time, the cached network is used without checking its files. `None` if a plugin has reported a
-    /// change.
+    /// Until this time, the cached network is used without checking its files. `Networks::expire` sets it to `None`
+    /// when a plugin reports a change on the resolver's control socket.
     fresh_until: Option<Instant>,
 }
 
@@ -147,8 +147,8 @@ impl WatchedNetwork {
 
         // Two writes in quick succession can get the same modification time. So reread a very new file whenever a
         // plugin has reported a change (`fresh_until` is `None`).
-        let may_be_hidden = version.is_recent && self.fresh_until.is_none();
-        if self.local.version == Some(version) && self.network.internal == internal && !may_be_hidden {
+        let may_have_changed = version.is_recent && self.fresh_until.is_none();
+        if self.local.version == Some(version) && self.network.internal == internal && !may_have_changed {
             return Some(());
         }
 

@@ -132,7 +132,7 @@ fn install_and_activate(
     layout: &Layout<'_>,
     files: &[Item<'_>],
 ) -> Result<Output, Error> {
-    // Enable a unit only at its first installation: the administrator may have disabled it since.
+    // `start_units` enables the pending units. Add only new units: the administrator may have disabled an existing one.
     let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !layout.unit_dir.join(unit).exists());
     installation.pending_units().extend(new_units.map(String::from));
     // cnm creates its state directories on demand. Record the missing ones, so that `cnm uninstall` deletes them.

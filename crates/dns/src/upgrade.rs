@@ -56,8 +56,8 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
-/// Copies the DNS entries of containers on other hosts into the network's main file. aardvark-dns, the DNS server of
-/// cnm 0.1.0-beta, reads only that file.
+/// Copies the DNS entries of remote containers, which are kept in one file per host, into the network file.
+/// aardvark-dns, the DNS server of cnm 0.1.0-beta, reads only the network file.
 ///
 /// If aardvark-dns is not running, removes all remote entries from the file instead, including the entries that the
 /// `overlay-agent` of 0.1.0-beta wrote.

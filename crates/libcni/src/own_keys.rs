@@ -56,7 +56,8 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
-    // Ignoring this key does not weaken isolation, because cnm's Kubernetes daemon also adds the `unreachable` routes.
+    // With this key, `ptp` adds `unreachable` routes that keep packets for pod subnets off the host's default route.
+    // The key is not `Safety`, because cnm's Kubernetes daemon adds these routes, too.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

@@ -21,7 +21,7 @@ pub(super) struct Merged {
     pub(super) problems: Vec<Problem>,
 }
 
-/// Combines all hosts' endpoints in a network. `local` is `this` host's record; a `copy` is one host's settings.
+/// Combines all hosts' endpoints in the network with this VNI. `local` is `this` host's record of that network.
 pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts: &[&Member]) -> Merged {
     let name = &local.definition.name;
     let mut problems = Vec::new();
@@ -29,20 +29,20 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     let mut owners = Owners::default();
 
     owners.add(this, vni);
-    let own_copy = this.copy(name).map(|copy| copy.network).unwrap_or_default();
+    let own_settings = this.copy(name).map(|settings| settings.network).unwrap_or_default();
     for host in other_hosts {
         let Some(network) = host.networks.get(&vni) else { continue };
-        let Some(copy) = host.copy(&network.definition.name) else { continue };
+        let Some(settings) = host.copy(&network.definition.name) else { continue };
         // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
-        if let Some(difference) = own_copy.conflict(&copy.network) {
-            // Report only a different name here. The module `decision` reports conflicts between networks of one name.
-            if copy.network.name != *name {
-                problems.push(difference_problem(&own_copy, &difference, copy.host, "one of the two hosts"));
+        if let Some(difference) = own_settings.conflict(&settings.network) {
+            // Report a VNI that two names share. If the names are equal, the module `decision` reports the conflict.
+            if settings.network.name != *name {
+                problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
             continue;
         }
         if network.vtep == local.vtep {
-            problems.push(same_vtep(vni, name, copy.host, local.vtep));
+            problems.push(same_vtep(vni, name, settings.host, local.vtep));
             continue;
         }
         remote.vteps.insert(network.vtep);

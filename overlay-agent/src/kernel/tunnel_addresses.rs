@@ -1,4 +1,4 @@
-//! Replaces an overlay's tunnel address while the host lacks that address, for example after a new DHCP lease.
+//! Replaces a VXLAN device's source address (*tunnel address*) while the host lacks it, as after a new DHCP lease.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,12 +16,12 @@ use crate::networks::Vni;
 /// The tunnel addresses that this process has replaced.
 #[derive(Debug, Default)]
 pub(crate) struct TunnelAddresses {
-    /// Each VXLAN device's original source address, by link index. It is restored when the host has it again.
+    /// Each VXLAN device's original tunnel address, by link index. It is restored when the host has it again.
     originals: BTreeMap<u32, IpAddr>,
 }
 
 impl TunnelAddresses {
-    /// Changes the source address of each VXLAN device whose address the host has lost.
+    /// Changes the tunnel address of each VXLAN device whose address the host has lost.
     ///
     /// A device that is bound to an interface gets another address of that interface. Other devices get `host_address`.
     /// An address that the configuration sets (`source` returns `Fixed`) is never replaced.
@@ -74,8 +74,8 @@ fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, address
 
     replacements.into_iter().find(|address| {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        // Replace a WireGuard address only with another WireGuard address. With an underlay address, an encrypted
-        // network would send its packets in clear text.
+        // Replace a WireGuard address (which `is_tunnel_address` detects) only with another WireGuard address. With an
+        // underlay address, an encrypted network would send its packets in clear text.
         let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
         address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
     })

@@ -73,8 +73,8 @@ pub(crate) fn find(
     let on_host = previous.iter().flat_map(|result| &result.interfaces).filter(|link| link.sandbox.is_empty());
     for recorded in on_host.filter(|link| is_reference_name(&link.name)) {
         // A veth that `cnm upgrade` has taken over from the reference plugins has cnm's alias, but keeps its random
-        // name. Look it up by the name in prevResult, which works even if the container's namespace is deleted. A
-        // leftover veth would make the network look in use.
+        // name. Look it up by the name in prevResult, which works even if the container's namespace is deleted. If DEL
+        // missed the veth, the network would still seem to be in use.
         let link = kernel.link(Netns::Host, &LinkName::Name(recorded.name.clone()))?;
         if let Some(link) = link.filter(|link| OwnerTag::read(&link.alias) == Some(owner.tag())) {
             return Ok(Some(link));

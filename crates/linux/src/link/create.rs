@@ -37,6 +37,7 @@ impl Creation<'_> {
         // The request goes to the parent's namespace. That differs from `spec.netns` for a link in the sandbox whose
         // parent is on the host, such as a macvlan.
         let requested_in = spec.requested_in();
+        // The index of the new link's parent or bridge, or 0 if the link has neither.
         let attached_to = match spec.attached_to() {
             Some(name) => self.index_of(sockets, requested_in, name)?,
             None => 0,

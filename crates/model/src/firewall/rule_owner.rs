@@ -23,8 +23,9 @@ pub struct RuleOwner {
     /// Whether cnm may delete the rules as stale as soon as their container or network has no link on the host. True if
     /// cnm has certainly created the rules, and knows which link to look for.
     ///
-    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. cnm deletes those
-    /// as stale only if it has created links for their network, or if existing rules conflict with an ADD.
+    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Such rules are
+    /// deleted as stale only if a link on the host shows that cnm manages their network, or if existing rules conflict
+    /// with an ADD.
     pub is_traceable: bool,
 }
 
@@ -84,8 +85,8 @@ impl RuleOwner {
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. `is_traceable` (certainly created
-    /// by cnm) is false, because the reference plugins create such chains, too.
+    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. `is_traceable` is false, because a
+    /// reference plugin may have created the chain.
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

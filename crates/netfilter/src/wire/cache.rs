@@ -22,8 +22,8 @@ pub(super) static CHAINS: Cache<Option<Table>, ListedChain> = Cache::new();
 /// The names of the tasks that `Nft::once_per_generation` has run since the ruleset last changed.
 pub(super) static TASKS: Cache<&str, ()> = Cache::new();
 
-/// Makes each [`HostFirewall`](crate::HostFirewall) of this process reuse the lists of sets and chains until nf_tables
-/// changes. The process must use the firewall of only one network namespace.
+/// Makes each [`HostFirewall`](crate::HostFirewall) of this process reuse the lists of chains and set elements until
+/// nf_tables changes. The process must use the firewall of only one network namespace.
 pub fn cache_lists() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }

@@ -104,7 +104,7 @@ pub fn connect(
     // Call ADD. The last argument is a callback for the result; `Ok` returns the result unchanged.
     let connected = connector.connect(&network, &attachment, Ok);
     attachment.result = Some(connected.map_err(|error| default_bridge::explain(&network, error))?);
-    // The user has named a bare network namespace, so no runtime writes its files for name resolution.
+    // Write `resolv.conf` and `nsswitch.conf` for a bare network namespace. A container gets them from its runtime.
     if target.is_sandbox() {
         name_files::update(runtime, &attachment.netns, connector.attachments.iter().chain([&attachment]));
     }
@@ -375,6 +375,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     runtime.update_published_ports(&mut network);
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
+    // Check that the container's default routes are ordered by their networks' `--gw-priority`.
     if is_checked
         && let Some(order) = GatewayOrder::of(&attachment, &attachments)
         && let Some(difference) = order.find_difference()?

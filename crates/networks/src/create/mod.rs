@@ -65,7 +65,7 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
-/// Creates a network whose options already include the `defaults` from `/etc/cni/cnm.toml`. The argument only lets
+/// Creates a network whose options already include the defaults from `/etc/cni/cnm.toml`. `defaults` only lets
 /// warnings say which options come from that file.
 fn create_with_defaults(
     runtime: &Runtime,
@@ -135,7 +135,7 @@ fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     checks::check_name_length(name)?;
     if name == PREDEFINED {
         let error = Error::config(format!(
-            "there cannot be a network {name}: Docker reserves this name for the network bridge"
+            "there cannot be a network {name}: Docker reserves this name for its default bridge network"
         ));
         return Err(error.with_details("choose another name"));
     }

@@ -52,13 +52,13 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     let mut count = 0;
     for attachment in &attachments {
         let Ok(network) = network_of(runtime, attachment) else { continue };
-        let driver = network.main_plugin();
-        if driver.kind() == PluginKind::Loopback {
+        let main_plugin = network.main_plugin();
+        if main_plugin.kind() == PluginKind::Loopback {
             continue;
         }
         let replaced_at = *replacement_times
-            .entry(driver.name.clone())
-            .or_insert_with_key(|driver| time_of_replacement(runtime, driver));
+            .entry(main_plugin.name.clone())
+            .or_insert_with_key(|name| time_of_replacement(runtime, name));
         let predates_replacement =
             runtime.cache.saved_at(attachment).zip(replaced_at).is_some_and(|(saved, time)| saved <= time);
         if !predates_replacement {

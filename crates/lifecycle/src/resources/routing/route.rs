@@ -56,8 +56,10 @@ pub(crate) fn set_missing_default_metrics(
     Ok(())
 }
 
-/// Omits a pod's default route from `resources` if another of the pod's networks provides one. Multus deletes the
-/// original route for the annotation `default-route`, so CHECK and REPAIR must not expect it.
+/// Omits a pod's default route from `resources` if another of the pod's networks provides one.
+///
+/// If the pod's annotation selects another network with `default-route`, Multus deletes the original default route. So
+/// CHECK and REPAIR must not expect that route.
 pub(crate) fn omit_replaced_defaults(
     session: &mut Session<'_>,
     request: Option<&Request>,
