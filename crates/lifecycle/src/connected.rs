@@ -12,6 +12,7 @@ use model::{Kernel, Link, LinkKind, Owner, SearchResult, network_group};
 /// Returns the endpoints whose interface is in an existing network namespace, for one network or (`None`) for all. An
 /// endpoint is recognised by its link's alias, which ADD has set by the time it assigns the addresses.
 pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Result<Vec<Owner>, Error> {
+    // ADD puts each endpoint's link into a link group whose number is derived from the network's name.
     let group = network.map(network_group);
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
     let mut links = kernel.select_links(&is_selected)?;

@@ -1,7 +1,8 @@
 //! Adds the words "from an older version" to the comments of nftables objects that an upgrade has taken over from the
 //! releases 0.1.0-alpha and 0.1.0-beta.
 //!
-//! Those releases created fewer rules. The words show CHECK that it must not report the network's missing rules.
+//! Those releases created fewer rules. So if a network's comments have these words, CHECK does not report that the
+//! network lacks rules.
 
 use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 

@@ -36,7 +36,7 @@ impl Hop<'_> {
         self.rules.last().filter(|rule| rule.action == Action::Drop)
     }
 
-    /// Whether the packet was dropped here, by the tracer or by a firewall's rule or policy.
+    /// Whether the packet was dropped here: by a firewall's rule or policy, or on purpose by the tracer's own rule.
     pub(crate) fn is_final(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
     }

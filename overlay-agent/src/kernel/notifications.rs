@@ -13,7 +13,7 @@ use socket2::{SockFilter, SockRef};
 
 use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
-/// The flag of entries that a control plane has written (`linux/neighbour.h`).
+/// The flag that the agent sets on the forwarding and neighbour entries for other hosts (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
 const NDM_STATE_OFFSET: usize = 8;
 
@@ -63,8 +63,8 @@ fn is_relevant(datagram: &[u8]) -> bool {
     })
 }
 
-/// Whether a netlink datagram announces a new container's neighbour entry. That is urgent, because other hosts cannot
-/// reply to the container until they know its address.
+/// Whether a netlink datagram announces a neighbour entry, such as ADD writes for a new container. That is urgent:
+/// other hosts cannot reply to the container until they know its address.
 fn has_new_address(datagram: &[u8]) -> bool {
     messages(datagram).any(|Message { kind, payload, .. }| {
         kind == RTM_NEWNEIGH && payload.first().copied().map(i32::from) != Some(AF_BRIDGE)

@@ -26,8 +26,8 @@ type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
 /// The hosts and ports to probe for one status request.
 pub(crate) struct Plan {
-    /// The agent's gossip port, through which it asks the other agents to answer a port test.
-    port: Port,
+    /// The channel through which this agent asks the other agents to answer a test of their VXLAN ports.
+    gossip: Port,
     hosts: Vec<IpAddr>,
     targets: Targets,
 }
@@ -44,7 +44,7 @@ impl Plan {
     /// Plans a ping of each host.
     pub(crate) fn new(members: &Members) -> Self {
         let hosts = members.others().map(|host| host.address).chain(members.hosts_down().map(|host| host.address));
-        Self { port: members.port().clone(), hosts: hosts.map(|agent| agent.ip()).collect(), targets: Targets::new() }
+        Self { gossip: members.port().clone(), hosts: hosts.map(|agent| agent.ip()).collect(), targets: Targets::new() }
     }
 
     /// Adds a test of the VXLAN ports of each host whose agent is reachable and has version 0.2.0 or later.
@@ -70,7 +70,7 @@ impl Plan {
 
     /// Probes all hosts at once.
     pub(crate) async fn run(self, sockets: Arc<dyn ProbeSockets>) -> Results {
-        let Self { port, hosts, targets } = self;
+        let Self { gossip, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
             // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW. Size 0 is the smallest ping.
@@ -80,14 +80,14 @@ impl Plan {
         }
 
         let addresses: Vec<_> = targets.keys().copied().collect();
-        let ports = port_test::test(&*sockets, &port, &addresses).await;
+        let ports = port_test::test(&*sockets, &gossip, &addresses).await;
         Results { round_trips: pings.join_all().await.into_iter().flatten().collect(), targets, ports }
     }
 }
 
 impl Results {
-    /// Adds the round-trip times and the tested ports to the hosts in `status`, and any problems that it does not list
-    /// yet. Call this right after the probes have ended.
+    /// Adds the round-trip times, the tested ports and any new problems to `status`. Call this right after the probes,
+    /// because the latest heartbeats must show which agents ran during the probes.
     pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
         for host in &mut status.hosts {
             let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);

@@ -10,7 +10,7 @@ use model::{Context, Mac, MacvlanMode, Netns, Parent};
 /// Where a request can specify the container's MAC address. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] = &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig];
 
-/// The parent interface on which the containers' macvlan links are created.
+/// The parent interface on which the containers' macvlan links are created. The key `master` or `parent` names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Uplink {
     /// An existing interface, or a VLAN interface that ADD creates.

@@ -40,22 +40,22 @@ pub(crate) struct Response {
     /// Whether the agent is from an earlier release, which lists the allowed VXLAN senders in nftables sets that this
     /// plugin's rules do not read.
     pub(crate) has_previous_layout: bool,
-    /// The address ranges (host subnets) that the agent has reserved for this host's containers.
+    /// The host subnets that the agent has claimed for this host's containers.
     ///
     /// `None` if no subnet is divided between the hosts. Also `None` if the agent has never run; the plugin then
-    /// derives this host's ranges from its tunnel address.
+    /// derives the host subnets from the tunnel address.
     ///
-    /// COMPAT(0.1.0-beta): an agent of that release reserves no ranges, so the field is `None`.
+    /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets, so the field is `None`.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
 impl Check<'_> {
-    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the address ranges for
+    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the host subnets for
     /// this host's containers.
     ///
-    /// If the agent is stopped, ADD uses the ranges that this host already has. The new container then reaches only
-    /// local containers until the agent starts. For a Kubernetes pod, ADD fails instead: the pod would count as ready
-    /// although other nodes cannot reach it.
+    /// If the agent is stopped, ADD uses the host subnets that this host already has. The new container then reaches
+    /// only local containers until the agent starts. For a Kubernetes pod, ADD fails instead: the pod would count as
+    /// ready although other nodes cannot reach it.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
         let response = send(context, &self.to_agent_request(request)?)
             .map_err(|error| error.to_string())
@@ -84,7 +84,7 @@ impl Check<'_> {
         Ok(Response { has_previous_layout, host_subnets: parse_host_subnets(&response)? })
     }
 
-    /// Returns the subnets that are divided between the hosts, each with the prefix length of one host's range.
+    /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
     fn divided(&self) -> &[(IpNet, u8)] {
         self.subnets.map_or(&[], |subnets| &subnets.divided)
     }
@@ -116,7 +116,8 @@ impl Check<'_> {
     /// Returns whether this host has no container in the network, and its tunnel address differs from the address in
     /// `saved`, the content of the agent's state file.
     ///
-    /// Such a host may have been offline, and another host may have taken over its address ranges.
+    /// The host may have been offline while it moved to the new address. Another host may then have taken over its host
+    /// subnets.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
@@ -124,16 +125,16 @@ impl Check<'_> {
             && matches!(context.host.link(&device), Ok(None))
     }
 
-    /// Reads this host's reserved address ranges from the agent's state file, for use while the agent is stopped.
-    /// `None` tells the caller to derive the ranges from this host's tunnel address.
+    /// Reads the claimed host subnets from the agent's state file, for use while the agent is stopped.
+    /// `None` tells the caller to derive the host subnets from this host's tunnel address.
     ///
     /// # Errors
-    /// If this host has not reserved a range yet, or another host may have taken the range over.
+    /// If this host has not claimed a host subnet yet, or another host may have taken that subnet over.
     fn read_saved(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // The configuration fixes this host's address ranges, so none has to be reserved. Still read the agent's
+            // The configuration fixes the host subnets, so none has to be claimed. Still read the agent's
             // state file for the gateway's MAC address, which must not change because the other hosts know it.
             return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
         }
@@ -148,8 +149,8 @@ impl Check<'_> {
                 return Ok(Some(saved));
             }
         } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
-            // COMPAT(0.1.0-beta): the bridge already uses the ranges that 0.1.0-beta has derived from the tunnel
-            // address. They need no reservation, because the other hosts treat them as taken.
+            // COMPAT(0.1.0-beta): the bridge already uses the host subnets that 0.1.0-beta has derived from the tunnel
+            // address. They need no claim, because the other hosts treat them as taken.
             return Ok(None);
         }
 
@@ -159,7 +160,7 @@ impl Check<'_> {
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
         // The agent saves this host's id in the state file `id`, so a missing file means that the agent has never run
-        // here. Return `None`, so that this host's address range is derived from its tunnel address.
+        // here. Return `None`, so that the host subnet is derived from the tunnel address.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -203,8 +204,8 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
     })
 }
 
-/// Returns this host's reserved address ranges from the agent's state file for a network. `None` if the file has no
-/// ranges, or the reservation has expired.
+/// Returns the claimed host subnets from the agent's state file for a network. `None` if the file has no
+/// host subnets, or the claim has expired.
 fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);
@@ -214,7 +215,7 @@ fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
     Ok(if is_valid { host_subnets } else { None })
 }
 
-/// Parses this host's reserved address ranges and gateways from the agent's response or state file.
+/// Parses the claimed host subnets and gateways from the agent's response or state file.
 fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error> {
     let Some(host) = response.object("hostParts")? else { return Ok(None) };
     Ok(Some(HostSubnets {

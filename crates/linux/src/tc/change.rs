@@ -19,7 +19,7 @@ const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
 /// Smallest and largest `quantum`: the bytes that a class may send at a time. cnm uses a tenth of the rate within these
-/// bounds. Without a quantum, the kernel uses the same values, but writes a warning to its log.
+/// bounds. Given no quantum, the kernel also takes a tenth, but logs a warning if that is too small or too large.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
 /// Appends the netlink message for a qdisc, class or filter change to `batch`. `link` is the interface index.

@@ -6,8 +6,8 @@
 //!
 //! - for the legacy variant, or if `iptables` is a wrapper;
 //! - to write matches that cnm does not use itself, from `conditionsV4` and `conditionsV6` of portmap;
-//! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` lists them
-//!   all.
+//! - if the kernel refuses to delete a chain, because rules of other programs jump to it. `iptables-save` finds these
+//!   jumps in every chain.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::{self, Display, Formatter};
@@ -310,16 +310,16 @@ impl<'a> Iptables<'a> {
     pub(crate) fn change(&mut self, tables: &[&str], plan: Plan<'_>) -> Result<(), KernelError> {
         let family = self.program.family;
         if let Some(nft) = &mut self.nft {
-            let mut refused = None;
+            let mut plan_error = None;
             let result = nft.transact(|nft| {
                 let generation = nft.generation()?;
                 let changes =
-                    plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| refused = Some(error.clone()))?;
+                    plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| plan_error = Some(error.clone()))?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
             // If the netlink transaction has failed, fall back to `iptables-restore`. Do not retry if the error came
-            // from the callback `plan` (saved in `refused`).
-            if result.is_ok() || refused.is_some() {
+            // from the callback `plan`.
+            if result.is_ok() || plan_error.is_some() {
                 return result;
             }
         }

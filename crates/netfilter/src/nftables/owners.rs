@@ -86,9 +86,11 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
-    // A chain for a whole interface implements either `ingressPolicy` or an option of the main plugin (the driver).
+    // A chain for a whole interface implements either `ingressPolicy` or an option of the main plugin.
     let is_policy = ptr::eq(chain.kind.base, &ingress_policy::POLICY_BASE);
-    let is_driver_option = chain.kind.scope == Scope::Interface && !is_policy;
+    let is_main_option = chain.kind.scope == Scope::Interface && !is_policy;
+    // `accept_of` parses the name of an empty chain like `accept-cni0-10.1.2.0/24`. Such a name records which
+    // connections to a subnet cnm accepts in other programs' firewalls.
     let inbound = records::accept_of(chain).map(|accept| accept.inbound);
     match intent {
         Intent::Forward(forwarding) => {
@@ -99,10 +101,11 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         }
         _ if !is_loaded(chain_owner) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
+            // Accepting all inbound connections, not only connections to published ports, is part of a gateway mode.
             let is_subnet_option = masquerade::is_chain(chain) || inbound == Some(InboundConnections::All);
-            *device == chain.device && (is_driver_option || (is_subnet_option && overlaps(address)))
+            *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }
-        Intent::Isolate { device, .. } => *device == chain.device && is_driver_option,
+        Intent::Isolate { device, .. } => *device == chain.device && is_main_option,
         _ => false,
     }
 }

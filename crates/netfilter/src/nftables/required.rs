@@ -6,6 +6,9 @@
 //!
 //! A `Base` holds a feature's sets and base chains, which exist once per host. A `SharedChain` holds the rules for one
 //! bridge or subnet. An `Owner` is the attachment for which the plugin runs.
+//!
+//! A *record* is an empty chain, such as `accept-cni0-10.1.2.0/24`. Its name says which accept rules a subnet needs in
+//! other programs' firewalls.
 
 use std::ptr;
 
@@ -79,7 +82,7 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
 pub(crate) struct Required {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// The set elements to create. Some record in the map `chain_users` which network or endpoint uses a chain. The
+    /// The set elements to create. Some say in the map `chain_users` which network or endpoint uses a chain. The
     /// others serve a single endpoint, for example for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
 }
@@ -110,8 +113,8 @@ impl Required {
                     required.add_inbound(owner, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
-                    // These addresses stand for containers on other hosts. A chain from `records` is empty: its name
-                    // says that the addresses need accept rules in other programs' firewalls.
+                    // The routing mesh gives each container on another host a stand-in address from the range
+                    // `addresses`. Like a subnet, this range needs accept rules in other programs' firewalls.
                     let addresses = ingress_addresses(*family);
                     required.share(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
                     required.share(owner, ingress::addresses_chain(device, *family));
@@ -139,16 +142,15 @@ impl Required {
         records::accepts(&self.chains)
     }
 
-    /// Removes the empty marker chains from `self`, with their elements in the map `chain_users`. The name of such a
-    /// chain says which accept rules a subnet needs in other programs' firewalls.
+    /// Removes the records of accept rules from `self`, with their elements in the map `chain_users`.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
-            self.elements.retain(|chain_owner| chain_owner.target() != Some(&record.name()));
+            self.elements.retain(|user_element| user_element.target() != Some(&record.name()));
         }
     }
 
-    /// Removes the chain that drops router advertisements from `self`, because that chain needs kernel support for the
-    /// nftables family `bridge`. Returns whether `self` had the chain.
+    /// Removes the chain that drops router advertisements from `self`, for a kernel that lacks the chain's
+    /// nftables family, `bridge`. Returns whether `self` had the chain.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
         self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
@@ -194,18 +196,17 @@ impl Required {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
 
-    fn add_chain(&mut self, chain_owner: Element, chain: SharedChain) {
+    fn add_chain(&mut self, user_element: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
-        if !self.elements.iter().any(|element| element.has_same_key(&chain_owner)) {
-            self.elements.push(chain_owner);
+        if !self.elements.iter().any(|element| element.has_same_key(&user_element)) {
+            self.elements.push(user_element);
             self.chains.push(chain);
         }
     }
 
     /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
     ///
-    /// One chain filters these connections. Another chain is empty; its name says which accept rules the subnet needs
-    /// in other programs' firewalls.
+    /// One chain filters these connections. The other chain is the record of the subnet's accept rules.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
@@ -243,12 +244,12 @@ impl Required {
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {
-            let chain_owner = if forwarding.shared {
+            let user_element = if forwarding.shared {
                 chain.network_owner_element(&owner.network)
             } else {
                 chain.endpoint_owner_element(owner)
             };
-            self.add_chain(chain_owner, chain);
+            self.add_chain(user_element, chain);
         }
         if !forwarding.shared {
             self.elements.push(records::owner_element(owner));

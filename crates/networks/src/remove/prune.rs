@@ -263,7 +263,7 @@ impl<'a> Pruner<'a> {
         // Fail before changing anything if `cniVersion` is unknown.
         network.known_version()?;
         let mut report = Report::new(&network.name);
-        let mut errors = self.detach_invalid(&mut report);
+        let mut errors = self.detach_stale(&mut report);
         for attachment in self.unsaved_attachments() {
             // cnm cannot call DEL for a container without a saved CNI result. `--all` can disconnect it only through
             // GC, and only if the network's main plugin is one of cnm's.
@@ -276,8 +276,9 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        // Skip GC if the network has a container without a saved result, whose id cnm does not know. That container
-        // cannot be listed in `cni.dev/valid-attachments`, so GC would release its addresses.
+        // Skip GC if a reference plugin has connected a container that has no saved result. Unlike cnm's plugins, it
+        // does not write the container's id into the link's alias. So the container cannot be listed in
+        // `cni.dev/valid-attachments`, and GC would release its addresses.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -345,7 +346,7 @@ impl<'a> Pruner<'a> {
     pub(crate) fn prune_without_configuration(&self, name: &str) -> Result<Report, Error> {
         let mut report = Report::new(name);
         report.note = Some("its configuration was deleted".into());
-        let mut errors = self.detach_invalid(&mut report);
+        let mut errors = self.detach_stale(&mut report);
         let mut host = Linux::open(None)?;
         let links = if self.options.dry_run {
             lifecycle::unused_links(&mut host, name)
@@ -361,7 +362,7 @@ impl<'a> Pruner<'a> {
 
     /// Calls DEL for the network's stale attachments. Records the kept and the removed attachments in the report, and
     /// returns the errors.
-    fn detach_invalid(&self, report: &mut Report) -> Vec<Error> {
+    fn detach_stale(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         for attachment in progress::count("container", &self.attachments) {
             if self.is_valid(attachment) {
@@ -414,11 +415,11 @@ impl<'a> Pruner<'a> {
     /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
     /// elsewhere. Its interface defaults to `eth0`.
     fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
-        let saved = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
-        let is_saved = |keep: &&Keep| saved.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
-        let unsaved = self.options.keep.iter().filter(|keep| !is_saved(keep));
+        let listed = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
+        let is_listed = |keep: &&Keep| listed.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
+        let unsaved = self.options.keep.iter().filter(|keep| !is_listed(keep));
         let unsaved = unsaved.map(|keep| (keep.container_id.as_str(), keep.ifname.as_deref().unwrap_or("eth0")));
-        saved.clone().chain(unsaved).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
+        listed.clone().chain(unsaved).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
     }
 }
 
