@@ -13,8 +13,8 @@ pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 /// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// The networks with `ingress`, each with the range of virtual IPv4 addresses that this host uses as DNAT targets for
-/// remote containers. The range is derived from the host subnet, so it is `None` until this host has one.
+/// The networks with `ingress`, each with this host's *ingress range*: DNAT targets that stand in for remote
+/// containers. `None` until this host has its slice of the network's subnet, which determines the range.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.
@@ -45,7 +45,7 @@ pub struct RemoteNetwork {
     pub vteps: BTreeSet<IpAddr>,
     /// The endpoints of the other hosts.
     pub endpoints: BTreeMap<Mac, RemoteEndpoint>,
-    /// The range of virtual IPv4 addresses that each host uses as DNAT targets in the routing mesh, by tunnel address.
+    /// Each host's ingress range (see `IngressNetworks`), by the host's tunnel address.
     pub ingress: BTreeMap<IpAddr, Ipv4Net>,
 }
 

@@ -67,7 +67,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
             accepted = listener.accept() => accepted,
             Some(binary) = upgrades.recv() => {
                 let sandboxes = sandboxes.borrow();
-                // If the installed binary is release 0.1.0, which cannot take over sockets, this call executes it.
+                // Release 0.1.0 cannot take over sockets. If `binary` is that release, execute it without them.
                 upgrade::downgrade_if_0_1_0(&binary, sandboxes.paths())?;
                 // Pass the sockets and the lock to the new binary. `execute` returns only if it fails.
                 let descriptors: Vec<_> = sandboxes.descriptors().chain([lock.as_fd()]).collect();

@@ -126,8 +126,8 @@ impl Request {
         Ok(is_set.then_some(dns))
     }
 
-    /// Returns whether the caller also wants to know about problems that only limit the connectivity of containers
-    /// ([`ALL_PROBLEMS`]).
+    /// Returns whether the caller also wants to know about problems that let ADD succeed but limit the connectivity of
+    /// containers ([`ALL_PROBLEMS`]).
     #[must_use]
     pub fn asks_for_all_problems(&self) -> bool {
         self.conf().flag(ALL_PROBLEMS).unwrap_or_default()

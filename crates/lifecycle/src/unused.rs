@@ -27,16 +27,16 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
     // which is deleted together with them.
     let is_on_created =
         |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
+    // cnm labels a network's links with a link group (`ip link show group N`), derived from the network's name.
     let group = network_group(network);
     let uses = |link: &Link| link.group == group || is_on_created(link);
-    // cnm labels a network's links with a link group (`ip link show group N`), derived from the network's name. In
-    // another namespace, a link in this group is usually a container's interface, such as a macvlan, so the network is
-    // in use. But cnm labels the kinds below only on the host side. Such a link in another namespace belongs to a
-    // second cnm, which runs in a container and has a network of the same name. Ignore that link.
-    let is_of_host = |link: &Link| {
+    // In another namespace, a link in the group is usually a container's interface, such as a macvlan, so the network
+    // is in use. But cnm puts veths, bridges, VXLAN and ifb devices into the group only on the host. Ignore those in
+    // other namespaces: they belong to a second cnm, which runs in a container and has a network of the same name.
+    let has_host_kind = |link: &Link| {
         matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
     };
-    let uses_in_sandbox = |link: &Link| (link.group == group && !is_of_host(link)) || is_on_created(link);
+    let uses_in_sandbox = |link: &Link| (link.group == group && !has_host_kind(link)) || is_on_created(link);
     // On the host, any link outside of `created` uses the network if the link is in the group, is stacked on one of the
     // network's links, or is a port of the network's bridge.
     let uses_on_host = |link: &Link| !has_index(link.index) && (uses(link) || has_index(link.master));
@@ -46,7 +46,7 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
 }
 
 /// Deletes and returns the links that [`unused_links`] lists. Also deletes the network's shared firewall rules, policy
-/// routing rules and `unreachable` routes.
+/// routing rules and `unreachable` routes, and removes the network's subnets from their firewalld zone.
 pub fn delete_unused_links(kernel: &mut dyn LockableKernel, network: &str) -> Result<Vec<Link>, Error> {
     // Take the host lock, so that a network does not look unused during an ADD. An overlay's or macvlan's ADD holds the
     // lock until its endpoint's link exists.

@@ -6,6 +6,9 @@
 //! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
 //! container interface that gets the addresses. `store.index` is a cache of the reservation files, whereas a variable
 //! `index` is the position of a range set.
+//!
+//! `Holders` remembers which container had each released address. `find_holder` is unrelated to that history: it tells
+//! whether the host or its router uses an address without a reservation.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -257,17 +260,17 @@ fn reserve_next<F: FileSystem>(
 }
 
 /// Returns a range set's next free address after `last`. Skips gateways, and addresses that `find_holder` reports as
-/// used. The callback `next_free(from, to)` returns the first unreserved address in `from..=to`.
+/// used. The callback `first_unreserved(from, to)` returns the first unreserved address in `from..=to`.
 pub(crate) fn next_free(
     set: &RangeSet,
     last: Option<Address>,
     find_holder: FindHolder,
-    mut next_free: impl FnMut(Address, Address) -> Option<Address>,
+    mut first_unreserved: impl FnMut(Address, Address) -> Option<Address>,
 ) -> Result<Option<(Range, Address)>, Error> {
     let mut skipped = 0;
     for part in set.search_order(last) {
         let mut from = Some(part.from);
-        while let Some(free) = from.and_then(|from| next_free(from, part.to)) {
+        while let Some(free) = from.and_then(|from| first_unreserved(from, part.to)) {
             if free != part.range.gateway {
                 if find_holder(free.into())?.is_none() {
                     return Ok(Some((part.range, free)));

@@ -1,5 +1,5 @@
-//! Tracks the FDB and neighbour entries ("entries") of this host's containers by the kernel's notifications, so that a
-//! new container does not make the agent dump the entries for all remote containers.
+//! Tracks the FDB and neighbour entries ("entries") of this host's containers. Following the kernel's notifications
+//! avoids a dump for each new container, which would include all remote containers.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -68,7 +68,7 @@ impl Overlay<'_> {
     }
 
     /// Whether each local container has its FDB and neighbour entries. They are missing during ADD, or if the agent has
-    /// overwritten them in a race with ADD. [`Overlay::repair_local`] changes nothing: it only lists the repairs.
+    /// overwritten them in a race with ADD. [`Overlay::repair_local`] lists the changes that would restore them.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()

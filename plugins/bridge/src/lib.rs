@@ -159,8 +159,8 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             join.mac = self.mac_from_address(&result);
             if join.mac.is_some() {
                 // Send no gratuitous ARP: this IP address always gets the same MAC address, so the neighbours' ARP
-                // entries are still valid. Enable `arp_notify` only for later changes of the MAC address. It comes
-                // last, because otherwise setting the link up would send gratuitous ARP.
+                // entries are still valid. Enable `arp_notify` only for later changes of the MAC address. Do so after
+                // the link is up, because with `arp_notify`, setting the link up would send gratuitous ARP.
                 join.endpoint.push(Resource::ArpNotify { link: owner.ifname.clone() });
             } else {
                 join.announce = Some(owner.ifname.clone());

@@ -34,7 +34,7 @@ Keys:
               networks are internal if they have no route to a gateway
 A container has the name that the runtime passes in CNI_ARGS (K8S_POD_NAME), the first 12 characters of its id, and the
 aliases in runtimeConfig (capability aliases). A runtime that answers at 127.0.0.11 itself, like Docker, sets gatewayOnly
-there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of the host.";
+in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the address of the host.";
     const KEYS: &'static [&'static str] = &["domainName", "internal"];
     const UNCHAINED: &'static str = "must be called as chained plugin";
 
@@ -95,8 +95,9 @@ there: then cnm-resolver answers at 169.254.53.53 instead, and at the address of
 
 /// Returns whether the network is internal, which means that containers cannot connect to the outside.
 ///
-/// The key `internal` belongs to the main plugin, such as `bridge`, and a chained plugin does not see it. So this
-/// infers the value from the routes and routing rules. `gateways` are the gateway addresses that this host has.
+/// This is the default for `dnsname`'s key `internal`. The main plugin, such as `bridge`, has a key of the same name,
+/// but `dnsname` cannot read another plugin's keys, so it infers the value from the routes and routing rules.
+/// `gateways` are the gateway addresses that this host has.
 fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &dyn Host) -> Result<bool, Error> {
     if previous.routes.iter().any(|route| leaves_network(route, &previous.ips)) {
         return Ok(false);
@@ -108,7 +109,7 @@ fn is_internal(previous: &AddResult, owner: &Owner, gateways: &[IpAddr], host: &
         return Ok(host.rules()?.iter().any(|rule| rule.belongs_to(&owner.network)));
     }
     // The container has no route out of the network, and the host is not its gateway, so treat the network as internal.
-    // COMPAT(0.1.0): that release does not write the key `internal` for such networks, so it must be inferred.
+    // COMPAT(0.1.0): that release creates such internal networks without `dnsname`'s key `internal`.
     Ok(true)
 }
 

@@ -1,5 +1,5 @@
 //! The network driver `macvlan`: each container gets an interface with its own MAC address on the LAN of a parent
-//! interface, such as the host's `eth0`.
+//! interface, such as the host's `eth0`. The configuration calls the parent `master`.
 //!
 //! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
 //! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
@@ -31,7 +31,7 @@ Keys: master (the interface of the default route), linkInContainer, mode (bridge
 bcqueuelen, ipam, dns; and beyond the reference plugin:
   master: eth0.10       a missing VLAN interface is created, and deleted with the last endpoint;
                         parent means the same as master
-  bclim                 multicasts with more receivers are queued (default: 1; -1: never). Needs Linux 6.4
+  bclim                 multicasts with more receivers than this are queued (default: 1; -1: never). Needs Linux 6.4
   internal: true        no connection to other networks: the master is a dummy interface
   hostAccess: true      the host and the endpoints can reach each other
   hostAddress: ADDRESS  the host's address for hostAccess, or a list of one IPv4 and one IPv6 address: in the subnet,

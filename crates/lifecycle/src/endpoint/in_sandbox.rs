@@ -120,6 +120,8 @@ fn delete_selected_in_other_netns(
 }
 
 /// Deletes the host's routes to endpoints. `is_garbage` selects them by their metric, which identifies the endpoint.
+///
+/// The routes go through `access_link`, the host's own macvlan in a network with `hostAccess`.
 fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn(u32) -> bool) -> Result<(), Error> {
     let Some(name) = &network.access_link else { return Ok(()) };
     let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.clone()))? else { return Ok(()) };

@@ -2,7 +2,8 @@
 //! create are ignored.
 //!
 //! The *driver*, such as `bridge`, describes the same kernel objects (*resources*) and firewall rules (*intents*) as in
-//! ADD. `owner` identifies the container's interface (the *endpoint*).
+//! ADD. `owner` identifies the container's interface (the *endpoint*). `scope` selects what is compared: the host and
+//! the container (`All`), only the host (`Host`), or a minimum (`Essentials`).
 
 use cni::{AddResult, Error};
 use model::interface::addresses_of;
@@ -77,8 +78,9 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Skip the addresses of `CNI_IFNAME` for a plugin like `loopback`: another plugin, such as `bridge`, has
-        // created that interface.
+        // Check the addresses of `CNI_IFNAME` if this driver creates that interface, or is the driver `host`
+        // (`Isolation::Host`), which reports the host's interfaces. With a driver like `loopback`, the interface
+        // belongs to another plugin, such as `bridge`.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }

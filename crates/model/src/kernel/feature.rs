@@ -49,7 +49,7 @@ struct KernelNames {
 }
 
 impl KernelFeature {
-    /// Returns the feature that the kernel needs to create links of a kind. `None` if no driver creates this kind.
+    /// Returns the feature that the kernel needs to create links of a kind. `None` if no plugin creates this kind.
     #[must_use]
     pub const fn of_link(kind: &LinkKind) -> Option<Self> {
         Some(match kind {

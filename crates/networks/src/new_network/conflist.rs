@@ -84,7 +84,7 @@ impl NewNetwork {
         })))
     }
 
-    /// Returns the plugins that run after the main plugin, in the order of their calls.
+    /// Returns the plugins that run after the driver's plugin, in the order of their calls.
     fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
         let mut plugins = Vec::new();
         // Ports can be published only if the host routes the containers' packets.
@@ -133,7 +133,7 @@ impl NewNetwork {
         for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode isolated needs an internal network"));
-                // Name the option as the user has typed it. `None`: it does not come from `--interface-name`.
+                // In the message, replace the plugin's JSON key with the `-o` option that the user has typed.
                 return Err(options::name_option(error.with_details("add --internal"), &self.options, None));
             }
         }
@@ -173,7 +173,8 @@ impl NewNetwork {
             set("ipMasq", json!(!self.internal && !self.dhcp));
             // Isolate the network as Docker does: with the gateway mode `nat`, other networks and machines reach only
             // published ports. The `firewall` plugin's `ingressPolicy` would be too strict, because it also keeps other
-            // networks from reaching published ports.
+            // networks from reaching published ports. `options.isolated` is true unless the user passes
+            // `-o isolate=false`; it is unrelated to the gateway mode `isolated`.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));
@@ -201,7 +202,7 @@ impl NewNetwork {
             if !self.internal && options.default_route {
                 ipam::add_default_routes(self.driver, &mut ipam, options.metric)?;
                 if self.driver.has_bridge() {
-                    // Let the main plugin add the default route, because the IPAM plugin may return no routes.
+                    // Let the driver's plugin add the default route, because the IPAM plugin may return no routes.
                     set("isDefaultGateway", json!(true));
                 }
             }

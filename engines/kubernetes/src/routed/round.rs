@@ -75,8 +75,8 @@ pub struct RoutedNode {
 impl RoutedNode {
     /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
-        // NetworkPolicies may have changed while no daemon was running, so the saved list of their namespaces is
-        // outdated.
+        // The daemon saves a list of the namespaces that have NetworkPolicies, for the CNI plugin. The policies may
+        // have changed while no daemon was running.
         policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
@@ -180,12 +180,13 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // Pass the podCIDRs that are already in use. If one lies inside a larger LAN, the router only warns.
+            // `synchronize` refuses a podCIDR that lies inside a larger LAN, but only warns if the installed CNI
+            // configuration already uses that podCIDR.
             self.router.note_installed(&files::installed().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
                 // The podCIDR overlaps the nodes' own network, so delete any installed CNI configuration. With it, the
-                // next ADD would give this node the podCIDR's first address, which may belong to a router.
+                // next ADD would give this node the podCIDR's first address, which may belong to the LAN's gateway.
                 network_file::remove()?;
             }
             let problems = outcome?;
@@ -276,7 +277,8 @@ impl RoutedNode {
     }
 }
 
-/// Whether this node has never had cnm's pod network, or has enforced NetworkPolicies so far.
+/// Whether this node has never had cnm's pod network, or has enforced NetworkPolicies so far. Such a node enforces
+/// them if neither the settings nor the nodes' annotations decide.
 fn is_new_or_enforcing() -> bool {
     files::installed().is_none() || policies::has_namespace_list()
 }
