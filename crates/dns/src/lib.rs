@@ -4,8 +4,9 @@
 //! The plugin `dnsname` writes this host's containers to one file per network, under the lock `/run/cnm-dns.lock`.
 //! `overlay-agent` writes the containers of other hosts to separate files.
 //!
-//! Each attachment also gets a sandbox file, which holds the path of its network namespace. The file's name is the
-//! attachment's tag: hashes of the network name, the container id and the interface name.
+//! The resolver opens sockets inside each container's network namespace (its sandbox). So each attachment also gets a
+//! sandbox file, which holds the path of that namespace. The file's name is the attachment's tag: hashes of the network
+//! name, the container id and the interface name.
 //!
 //! Two earlier DNS servers may still run: the dnsmasq of podman's own `dnsname` plugin, and the aardvark-dns of cnm
 //! 0.1.0-beta. ADD takes over their names, and stops them.
@@ -42,8 +43,8 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether to ignore `sandbox` if ADD has already saved a network namespace path for the container. True for a
-    /// CHECK or REPAIR that is limited to the host.
+    /// Whether a namespace path that ADD has saved takes precedence over `sandbox`. True for a CHECK or REPAIR that
+    /// examines only the host, and skips the container's network namespace.
     keeps_sandbox: bool,
 }
 

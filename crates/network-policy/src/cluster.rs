@@ -4,7 +4,8 @@
 //! `Translator` computes the firewall rules from this cache, which is called a translation. The cache records what has
 //! changed since the last translation, so that only those parts are computed again.
 //!
-//! A node's gateway address is the first address of its `podCIDR`.
+//! The cache also has each node's *gateway address*, the first address of its `podCIDR`. A node sends from that address
+//! to the pods of other nodes, so an `ipBlock` that allows the node must allow its gateway address, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -53,7 +54,7 @@ pub struct Cluster {
     pub(crate) sandboxes: BTreeMap<String, Sandbox>,
     /// The pod of each address in `sandboxes`.
     pub(crate) local_addresses: BTreeMap<IpAddr, PodId>,
-    /// Maps each node's gateway address (the first address of its `podCIDR`) to the addresses that kubelet reports.
+    /// Maps each node's gateway address to the node's host addresses, as its kubelet reports them.
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
     /// one, both may list it.

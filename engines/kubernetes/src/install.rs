@@ -17,7 +17,8 @@ const BINARIES: [(&str, &[&str]); 2] = [
 /// Installs the binaries of the directory `source` in `target`, and leaves the other files of `target` alone.
 ///
 /// Each file is replaced by a rename, so the runtime can call plugins meanwhile. Each plugin is a separate copy, as
-/// with `cnm install`: another DaemonSet's `cp` would write through a hard link, and replace all plugins at once.
+/// with `cnm install`. If the plugins were hard links to one file, another DaemonSet that overwrites one plugin with
+/// `cp` would replace them all.
 pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     let temporary = target.join(".cnm-copy");
     // COMPAT(0.3.0): if that release's installer was killed, these temporary files remain as hard links to an installed

@@ -2,8 +2,8 @@
 //!
 //! A remote endpoint needs three kinds of entry. `Entry::Neighbour` maps its IP address to its MAC address.
 //! `Entry::Port` is the bridge's FDB entry, which leads to the VXLAN device. `Entry::Tunnel` is that device's FDB
-//! entry, which has the remote host's tunnel address. An entry is "external" if it has the flag `extern_learn`, which
-//! the agent sets.
+//! entry, which has the remote host's tunnel address. With the all-zero MAC, it is a "broadcast entry", which floods
+//! frames to that host. An entry is "external" if it has the flag `extern_learn`, which the agent sets.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -50,7 +50,7 @@ impl Overlay<'_> {
         changes
     }
 
-    /// Returns the entries for the other hosts and their endpoints, each with its link.
+    /// Returns a broadcast entry for each other host, and the entries for the remote endpoints, each with its link.
     fn required_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
         let devices = self.devices();
         let mut required: Vec<(u32, Entry)> =
@@ -139,7 +139,7 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
-    // Replace the agent's own entry if it is wrong. Replace any other entry unless it is static, and right or in use.
+    // The agent's own entry stays if it is right. Any other entry stays only if it is static and either right or used.
     if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
 }
 

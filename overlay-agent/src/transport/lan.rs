@@ -50,7 +50,7 @@ struct LanState {
     recorded: Option<Vec<Recorded>>,
 }
 
-/// The packets for a socket with their senders, by the time of their arrival.
+/// A socket's incoming packets, by arrival time. Each packet includes its sender's address.
 #[derive(Default)]
 pub(crate) struct Inbox {
     packets: Mutex<BTreeMap<Instant, Vec<Packet>>>,
@@ -59,7 +59,7 @@ pub(crate) struct Inbox {
 
 type Packet = (Vec<u8>, SocketAddr);
 
-/// The UDP port of an agent.
+/// An agent's interface to the simulated network, which the agent uses in place of a UDP socket.
 pub(crate) struct Interface {
     lan: Lan,
     address: SocketAddr,

@@ -27,12 +27,14 @@ It has no keys of its own.";
 
     fn endpoint(&self, _owner: &Owner, _mac: Mac) -> Endpoint {
         let lo = Resource::Up { netns: Netns::Sandbox, link: "lo".into() };
+        // As in the reference plugin, ADD fails if `lo` has any address other than a loopback address.
         Endpoint { link: None, resources: vec![Resource::OnlyLoopbackAddresses, lo] }
     }
 
     fn join(&self, _owner: &Owner, _sandbox: &str, _lease: AddResult) -> Result<Join, Error> {
         Ok(match &self.previous {
             Some(previous) => Join { result: previous.clone(), ..Join::default() },
+            // List `lo` and its addresses in the result.
             None => Join { existing_links: Some(ExistingLinks::Loopback), ..Join::default() },
         })
     }

@@ -26,9 +26,9 @@ Keys:
             attributes of the interface. DEL restores them
   dataDir   directory for the original attributes, /run/cni/tuning by default
   unreachable
-            list of subnets that get a route of this type in the container. DEL deletes the routes
+            list of subnets that get a route of type unreachable in the container. DEL deletes the routes
 args.cni may have the same sysctls and attributes. mac may also be in CNI_ARGS and runtimeConfig. If it is given more
-than once, args.cni overrides runtimeConfig, which overrides CNI_ARGS, which overrides the key.
+than once, args.cni overrides runtimeConfig, which overrides CNI_ARGS, which overrides the top-level key mac.
 If /etc/cni/tuning/allowlist.conf exists, each sysctl must match one of its lines. The lines are regular expressions
 that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     const KEYS: &'static [&'static str] =

@@ -37,11 +37,11 @@ pub struct Overlay {
     pub(crate) underlay: Option<String>,
     /// The interface that has the tunnels' local address. `None` if it is `lo` or a dummy device.
     pub(crate) local_device: Option<String>,
-    /// The interfaces on which the firewall accepts VXLAN packets until the control plane has provided the other hosts'
-    /// addresses.
+    /// The interfaces on which the firewall accepts VXLAN packets until the control plane (`overlay-agent` or EVPN) has
+    /// provided the other hosts' addresses.
     ///
-    /// Empty for an unencrypted network with an up-to-date `overlay-agent`. An encrypted network has the WireGuard
-    /// device here.
+    /// Empty for an unencrypted network whose `overlay-agent` is newer than 0.1.0-beta. An encrypted network has the
+    /// WireGuard device here.
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.
@@ -68,8 +68,8 @@ pub struct Overlay {
 
 /// Checks that no other key conflicts with `ingress`, which publishes the containers' ports on every host.
 fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Option<&Subnets>) -> Result<(), Error> {
-    // The routing mesh needs a separate address range for each host. That can be checked only for host-local. Any other
-    // IPAM plugin (`subnets` is `None`) is trusted to give each host its own range.
+    // `ingress` needs a separate address range for each host. That can be checked only for host-local. Any other IPAM
+    // plugin (`subnets` is `None`) is trusted to give each host its own range.
     let is_divided = subnets.is_none_or(|subnets| !subnets.divided.is_empty());
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
@@ -281,8 +281,8 @@ impl Tunnel {
         // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
         let has_old_agent = response.is_some_and(|response| response.has_previous_layout);
         match self.peers.control_plane() {
-            // Encrypted VXLAN packets always arrive on the WireGuard device. The firewall can check that interface
-            // faster than it can look up the route back to each packet's sender.
+            // Encrypted VXLAN packets always arrive on the WireGuard device. Checking that interface is faster than the
+            // firewall's alternative: to verify each packet's sender by looking up the route back to it.
             Some(ControlPlane::OverlayAgent) if self.underlay_conf.encrypted || has_old_agent => Ok(interfaces.clone()),
             Some(ControlPlane::Evpn) if interfaces.is_empty() => {
                 Err(conf.missing("underlay", "expected the interface by which packets of the other hosts arrive"))

@@ -31,8 +31,8 @@ pub(crate) struct HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The address ranges from which this host assigns container addresses. A range that the configuration fixes is
-    /// listed only if the network has a control plane.
+    /// The address ranges from which this host assigns container addresses. A range that is used as configured, such as
+    /// one with `rangeStart`, is listed only if the network has a control plane (`overlay-agent` or EVPN).
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,
@@ -194,7 +194,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     Ok(prefix)
 }
 
-/// The advice for the error that two hosts derive the same address range from their tunnel addresses.
+/// The advice for the error that two hosts derive the same host subnet ("part") from their tunnel addresses.
 const OVERLAP_ADVICE: &str = "the part's number is the last bits of the tunnel address; use a larger subnet or hostPrefix, or \
                               set rangeStart and rangeEnd on one of the hosts";
 

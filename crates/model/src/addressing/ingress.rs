@@ -5,8 +5,9 @@
 //! from the forwarding host, so they must return through that host.
 //!
 //! So each host has its own range of *ingress addresses*, and takes one address from it as a stand-in for each remote
-//! container. The forwarding host rewrites a packet's destination to this stand-in. The container's reply then has the
-//! stand-in as its source, which identifies the forwarding host.
+//! container. The forwarding host rewrites a packet's destination to this stand-in, which NAT rules in the container
+//! redirect to the container's own address. The reply then has the stand-in as its source, which identifies the
+//! forwarding host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -106,8 +106,8 @@ impl HostFirewall {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
-            // The next step creates iptables rules for whole subnets. Skip the containers with `backend: iptables`,
-            // because each of their addresses has its own iptables rules.
+            // `iptables_accept::create` writes rules for whole subnets. Skip the records of containers with
+            // `backend: iptables`, because each of their addresses has its own iptables rules.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -136,7 +136,8 @@ impl HostFirewall {
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
                 // Remember any sign that the network's configuration has changed, such as another value of
-                // `acceptPublishedPorts`. `install` then deletes the chains that contradict the new configuration.
+                // `acceptPublishedPorts`. `Firewall::install` then deletes the chains that contradict the new
+                // configuration.
                 self.has_changed_setting |= has_other_setting(&accepts, &replies);
                 self.note(installed);
                 self.restore_in_other_tables(&accepts)?;
@@ -153,8 +154,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. Later releases also note
-                // these rules by an empty marker chain in `inet cnm`, but 0.1.0-beta creates no such chain.
+                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables, and not their records in
+                // `inet cnm`, because that release creates no records.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();

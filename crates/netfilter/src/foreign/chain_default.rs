@@ -34,7 +34,7 @@ impl Effect {
         *self == Self::RefuseAll || (*self == Self::RejectIpv4 && family == Family::V4)
     }
 
-    /// Whether the rule can be part of a chain's catch-all ending, like a `log` right before the final `drop`.
+    /// Whether the rule can be part of a chain's default, like a `log` right before the final `drop`.
     const fn may_be_default(&self) -> bool {
         matches!(self, Self::RejectIpv4 | Self::RejectSome | Self::Log)
     }
@@ -50,10 +50,10 @@ pub(crate) type ListEffects<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Effect>,
 /// A chain's default: its first rule that refuses every packet, or else its policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChainDefault {
-    /// The rule index at which cnm inserts its accept rules: after the chain's specific rules, and before the final
+    /// The rule index at which cnm inserts its accept rules: after the chain's explicit rules, and before the final
     /// rules that log or refuse all remaining packets.
     pub(crate) start: usize,
-    /// Whether the chain drops or rejects the packets that no specific rule matches, by a catch-all rule or by its
+    /// Whether the chain drops or rejects the packets that no explicit rule matches, by a catch-all rule or by its
     /// policy.
     pub(crate) refuses: bool,
     /// The index of the last rule before `start` that could drop or change a packet. cnm's accept rules must come after

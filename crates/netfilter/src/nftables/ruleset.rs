@@ -2,13 +2,13 @@
 //!
 //! `Required` lists the objects that a plugin needs. A *base* is the fixed sets and chains of one feature, such as
 //! masquerading. A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and
-//! endpoints that need it; the map `CHAIN_OWNERS` has one element for each owner of each chain. A *tag* is the pair of
-//! hashes that identifies an owner in an element's comment. *Accept rules* are cnm's rules in other programs'
-//! firewalls.
+//! endpoints that need it; the map `CHAIN_OWNERS` (`chain_users` in the kernel) has one element for each owner of each
+//! chain. A *tag* is the pair of hashes that identifies an owner in an element's comment. *Accept rules* are cnm's
+//! rules in other programs' firewalls.
 //!
 //! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
-//! snapshot and carries the snapshot's generation id, so the kernel refuses it if another program has changed the
-//! ruleset meanwhile.
+//! snapshot and normally carries the snapshot's generation id, so the kernel refuses it if another program has changed
+//! the ruleset meanwhile.
 
 use std::collections::HashSet;
 
@@ -159,9 +159,9 @@ pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<V
 pub(crate) struct Installed {
     /// Whether a shared chain was missing.
     pub(crate) has_new_chains: bool,
-    /// Whether a network or endpoint was newly registered in `chain_users` as a user of a shared chain.
+    /// Whether a network or endpoint was newly registered in `CHAIN_OWNERS` as an owner of a shared chain.
     pub(crate) has_new_owners: bool,
-    /// Whether the network's or endpoint's element in the map `chain_users` was [restored by
+    /// Whether the network's or endpoint's element in the map `CHAIN_OWNERS` was [restored by
     /// `nft -f`](owners::is_loaded) instead of written by cnm.
     pub(crate) had_loaded_owners: bool,
 }
@@ -266,9 +266,9 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep an element that is already correct.
-        // COMPAT(0.1.0-beta): its nftables comment must match, too. That release creates fewer rules, so the upgrade
-        // flags its networks in this comment. ADD creates the missing rules, and must remove the flag.
+        // Keep a correct element, unless it lacks the private mark that cnm writes (`is_loaded`), as after `nft -f`.
+        // COMPAT(0.1.0-beta): the element's comment must match, too. That release creates fewer rules, so the upgrade
+        // flags that release's networks in the comment. ADD creates the missing rules, and must remove the flag.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
@@ -398,8 +398,8 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
     Ok(())
 }
 
-/// Removes the selected networks or endpoints from the map `chain_users`, and deletes each chain that loses its last
-/// user.
+/// Removes the selected networks or endpoints from the map `CHAIN_OWNERS`, and deletes each chain that loses its last
+/// owner.
 pub(crate) fn delete_owners(
     nft: &mut Nft,
     select: Select<'_>,
@@ -442,8 +442,8 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
-/// Returns the steps that remove networks or endpoints from `chain_users`. A chain that loses its last user is deleted,
-/// together with the set elements that lead to it and its accept rules in other programs' firewalls.
+/// Returns the steps that remove `owners` from `CHAIN_OWNERS`, and delete `chains`, which have no owner left. Their
+/// accept rules and the set elements that lead to them are deleted, too.
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,

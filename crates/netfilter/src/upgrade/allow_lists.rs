@@ -2,7 +2,7 @@
 //!
 //! 0.3.0 opens a subnet's published ports in an iptables chain `CNM-IN-<hash>`. If ufw allows a port only from certain
 //! sources (an allow-list), that chain has a RETURN rule for the port, so that ufw decides. Later releases write no
-//! such rules, so they must keep the old chain instead of adding their own.
+//! rules for allow-lists, so cnm must keep such an old chain instead of adding a new one.
 
 use model::KernelError;
 

@@ -48,7 +48,7 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }
-    // With `MODE` and `POD_SUBNETS`, the manifest alone defines the overlay. `None` means no current settings.
+    // With `MODE` and `POD_SUBNETS`, the manifest alone defines the overlay, so pass no earlier settings to merge.
     if settings.mode == Some(Mode::Overlay) && !settings.subnets.is_empty() {
         return Ok(settings.overlay(None));
     }
