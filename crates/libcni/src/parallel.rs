@@ -11,7 +11,8 @@ use crate::runtime::Runtime;
 /// The minimum number of containers for each thread. Every thread starts its own plugin processes, which costs more
 /// time than it saves with fewer containers.
 const CONTAINERS_PER_THREAD: usize = 50;
-/// The maximum number of threads. More threads would mostly wait for kernel locks and for `cnm-resolver`.
+/// The maximum number of threads. With more, the plugins would mostly wait for kernel locks and for replies from the
+/// containers' DNS server, `cnm-resolver`.
 const MAX_THREADS: usize = 4;
 
 /// Calls `work` for each container, and shows the progress. `work` gets a [batched](Runtime::batched) runtime, which

@@ -4,8 +4,8 @@
 use cni::Error;
 use model::{Kernel, SharedResource};
 
-/// Removes the routing rules and `unreachable` routes from `resources` if 0.1.0-alpha or 0.1.0-beta has created the
-/// network, which may then lack them.
+/// Removes the routing rules and `unreachable` routes from `resources`, the objects that CHECK expects, if the
+/// network's firewall rules show that 0.1.0-alpha or 0.1.0-beta has created the network.
 pub(crate) fn omit_later_resources(
     kernel: &mut dyn Kernel,
     network: &str,

@@ -195,8 +195,9 @@ impl PodRules {
             let translated = foreign.then([Expression::Immediate(octets(gateway)), Expression::Snat { family }]);
             Some(translated.comment(&format!("replies must come back to this node: {gateway}")))
         });
-        // The chain `postrouting` drops VXLAN packets to other nodes unless this node has sent them itself. It must run
-        // before other programs' NAT chains (priority 100), which could give such a packet this node's address.
+        // Other nodes trust VXLAN packets that have this node's source address. Other programs' NAT chains (priority
+        // 100) could give that address to a VXLAN packet that a pod has crafted. So the chain `postrouting` runs before
+        // them, and drops VXLAN packets to other nodes unless this node has sent them itself.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
         let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
         // Masquerade after the administrator's NAT chains (priority 100), so that the administrator's rules win: only
@@ -249,6 +250,7 @@ impl PodRules {
     fn nat(&self) -> Vec<Rule> {
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
+            // Drop the VXLAN packets that this node would forward to another node, for example from a pod.
             let forwarded = vxlan.to_node(vxlan.to_port()).saddr_not_local().verdict(Verdict::Drop);
             rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
         }
@@ -316,9 +318,9 @@ impl VxlanEndpoint {
         // In IPv4, accept other nodes' VXLAN packets even if this node sends nothing through the tunnel. Other nodes
         // may still use the tunnel while the cluster changes its routing mode.
         //
-        // In IPv6, that would be unsafe. A pod could forge its node's source address, and a node that does not use the
-        // tunnel filters VXLAN only in the input hook. The kernel refuses to forward such a forged packet in IPv4, but
-        // not in IPv6.
+        // In IPv6, that would be unsafe. A pod on node A could send this node a VXLAN packet with A's source address.
+        // If A does not use the tunnel, A filters VXLAN only in the input hook, which forwarded packets do not pass.
+        // A's kernel refuses to forward a packet with its own source address in IPv4, but not in IPv6.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

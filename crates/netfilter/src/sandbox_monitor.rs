@@ -1,8 +1,9 @@
 //! Reports when cnm's nftables rules in a container's network namespace (sandbox) are deleted, so that the caller can
 //! restore them.
 //!
-//! These rules redirect DNS queries (`dns_redirection`) and connections from the routing mesh (`ingress_target`). A
-//! container deletes them by accident if it runs `nft flush ruleset` for its own firewall.
+//! These rules redirect DNS queries (`dns_redirection`) and the connections that other hosts forward to a published
+//! port (`ingress_target`). A container deletes the rules by accident if it runs `nft flush ruleset` for its own
+//! firewall.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

@@ -25,7 +25,8 @@ fn decode(bytes: Vec<u8>) -> String {
     text.trim_start_matches('\u{feff}').to_owned()
 }
 
-/// Parses a string. If that fails, parses it again with the ASCII characters in place of typographic ones.
+/// Parses text that a person has typed or pasted. If that fails, parses it again with ASCII characters in place of
+/// typographic ones.
 ///
 /// # Errors
 /// The error of the second attempt, if both fail.

@@ -1,5 +1,5 @@
-//! The files that `cnm-kubernetes` writes, and the readiness and liveness probes that read them. `/run/pod` is the
-//! pod's own volume, which survives the restart of a container.
+//! The files that the daemon `cnm-kubernetes` writes, and the readiness and liveness probes that read them. `/run/pod`
+//! is a volume of the daemon's pod, and survives the restart of a container.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -15,8 +15,8 @@ pub const AGENT: &str = "/run/pod/overlay-agent.toml";
 pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
 /// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
-/// The desired CNI configuration in the mode `overlay`. The process `cnm-kubernetes agent` writes it, and a more
-/// privileged process copies it to `INSTALLED`.
+/// The desired CNI configuration, if the pod network uses `overlay-agent` (the mode `overlay`). The process
+/// `cnm-kubernetes agent` writes it, and a more privileged process copies it to `INSTALLED`.
 pub const NETWORK: &str = "/run/pod/network.json";
 /// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";

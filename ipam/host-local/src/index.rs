@@ -8,8 +8,9 @@
 //! file (the reference plugin, an administrator, a restored backup), or if the plugin is killed before it writes the
 //! index. The next call then rebuilds the index from the files.
 //!
-//! Two changes escape this check: overwriting a file, and changing the directory while the plugin holds the lock. So a
-//! reservation's file is always read before its address is reserved or released.
+//! This check misses two cases: another program overwrites an existing file, or it ignores the directory's lock and
+//! adds or removes a file during a plugin call. So a reservation's file is always read before its address is reserved
+//! or released.
 //!
 //! The index is a hash table with two kinds of entries: an address of a container, and a bitmap of 128 consecutive
 //! addresses. Each bucket is one 4 KiB *page* of the file. Only the needed pages are read, because each CNI call is a
@@ -38,8 +39,8 @@ const PAGE_SIZE: usize = 4096;
 /// second number is 0 is unused.
 type Entry = [u128; 2];
 
-/// The first page of the index file. It records the reservation directory's stat(2) data and the host's boot time and
-/// id, so that a later process can tell whether the index is outdated.
+/// The first page of the index file. A later process uses it to detect a change of the reservation directory, or a
+/// reboot. After a reboot, the containers' reservations are stale.
 struct Header {
     directory: Stat,
     boot_time: i64,
@@ -146,7 +147,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
             [directory.modified as u128, boot.time as u128],
             [self.oldest as u128, self.built as u128],
             [VERSION, self.page_count.into()],
-            // The id is the entry's second number, because an entry whose second number is 0 counts as unused.
+            // The 0 is padding. It must come first, because an entry whose second number is 0 counts as unused.
             [0, boot.id],
         ];
         write_page(self.files, file, 0, &header)

@@ -68,8 +68,8 @@ impl Paths {
     }
 }
 
-/// A function that returns who uses an address without a reservation, for example `the host`, or `None` if nobody is
-/// known to use it.
+/// A function that tells whether a machine uses an address without having reserved it. It returns the machine, such as
+/// `the host` or `the host's router`, or `None` if no such machine is known.
 pub(crate) type FindHolder = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
 /// The reservations of a network.

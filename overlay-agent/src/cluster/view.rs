@@ -1,5 +1,5 @@
-//! Merges the endpoints of all hosts into the "view", from which the agent writes the kernel's FDB and neighbour
-//! entries. A change of one endpoint is applied without merging everything again.
+//! Merges the endpoints (container interfaces) of all hosts into the "view", from which the agent writes the kernel's
+//! FDB and neighbour entries. A change of one endpoint is applied without merging everything again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ pub enum Changes {
     Endpoints(EndpointChanges),
 }
 
-/// The endpoints of all hosts, merged by network.
+/// The endpoints of all hosts, merged by network. `remote` has only the other hosts' endpoints.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) remote: RemoteNetworks,
@@ -97,8 +97,8 @@ impl View {
     }
 }
 
-/// Replaces the old addresses of the changed endpoints in the index `addresses`. Returns `false` if another endpoint
-/// already has one of the new addresses.
+/// Removes the changed endpoints' old IP addresses from `addresses`, and inserts their new ones. Returns `false` if
+/// another endpoint already has one of the new addresses.
 fn replace_addresses(changed: &ChangedEndpoints, new: &Endpoints, addresses: &mut HashSet<IpAddr>) -> bool {
     for address in changed.values().flatten().flat_map(|record| &record.endpoint.addresses) {
         addresses.remove(address);

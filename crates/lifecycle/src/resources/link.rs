@@ -104,8 +104,8 @@ fn check_usable(
     }
 
     // Do not compare these four settings, because `ensure` can correct them on an existing link.
-    let created = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
-    compare_link(link, &created, index_of_attached(session, spec)?)
+    let required = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
+    compare_link(link, &required, index_of_attached(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
 }
 
@@ -151,8 +151,8 @@ pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> R
     }
 }
 
-/// Looks up a shared link by its name. A veth pair is also found by the name of its other end (`cni0.100`): the
-/// reference plugin gives the bridge's end a random name.
+/// Looks up a shared link by its name. The veth pair of a VLAN gateway is also found by its gateway end (`cni0.100`),
+/// because the reference plugin gives a random name to the end in the bridge.
 fn find(session: &mut Session<'_>, spec: &LinkSpec) -> Result<Option<Link>, KernelError> {
     if let Some(link) = session.link(Netns::Host, &spec.name)? {
         return Ok(Some(link));

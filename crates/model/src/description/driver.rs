@@ -40,7 +40,7 @@ pub struct Context<'a> {
 pub struct Network {
     /// The shared objects, in the order in which they are created.
     pub resources: Vec<SharedResource>,
-    /// When the network's host links are deleted.
+    /// How long the network keeps its host links.
     pub lifetime: LinkLifetime,
     /// Whether the network must stay set up on a host without containers. For example, an overlay with `ingress` still
     /// forwards published ports to other hosts.
@@ -217,7 +217,7 @@ pub trait Driver: Sized {
         Endpoint::default()
     }
 
-    /// Describes the kernel objects that depend on the IP addresses of the attachment `owner`, and the result of ADD.
+    /// Describes the kernel objects that depend on the IP addresses of the endpoint `owner`, and the result of ADD.
     ///
     /// `lease` is the IPAM plugin's result, or empty without such a plugin. `sandbox` is `CNI_NETNS`.
     ///

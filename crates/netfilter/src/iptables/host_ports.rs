@@ -214,8 +214,8 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
-        // If a container publishes a port on several networks, outside clients arrive through the network whose rule is
-        // first in `CNI-HOSTPORT-DNAT`. Responses leave by the container's default route. So put this network's rule
+        // If a container publishes a port on several networks, outside clients arrive through the network whose jump is
+        // first in `CNI-HOSTPORT-DNAT`. Responses leave by the container's default route. So put this network's jump
         // first if no other network provides a default route, but this one does. Never do so if another container has
         // the port (`is_taken`): that container would lose its clients.
         let first = has_default_route
@@ -225,7 +225,7 @@ impl<'a> Planner<'a> {
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
-            // The new first rule in `CNI-HOSTPORT-DNAT` matches all clients. Move the `-i <interface>` rules of the
+            // The new first jump in `CNI-HOSTPORT-DNAT` matches all clients. Move the `-i <interface>` jumps of the
             // container's other networks above it, so that their clients still reach the container in their own
             // network.
             let from_device = other_networks.from_devices.into_iter();
@@ -235,9 +235,9 @@ impl<'a> Planner<'a> {
         }
 
         // If the container publishes the port on several networks, each client must reach the container's address in
-        // the client's own network. So add rules with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT`. A network
+        // the client's own network. So add jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT`. A network
         // without a default route gets them in advance, because a network that is connected later may take precedence.
-        // Omit these rules if another container has the port (`is_taken`): they would precede that container's rule.
+        // Omit these jumps if another container has the port (`is_taken`): they would precede that container's jump.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
@@ -276,8 +276,8 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports. For each, keep the rule comment
-        // that names its container, and whether a jump to the chain matches on the ports alone.
+        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports. For each, keep the jump's comment,
+        // which names the container (`holder`), and whether a jump matches on the ports alone (`unconditional`).
         let mut chains: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
@@ -345,7 +345,7 @@ struct OtherNetworks {
     /// Whether one of the other networks gives the container a default route.
     have_default_route: bool,
     /// Whether another container already publishes one of the requested host ports. That container must keep the port,
-    /// so new rules in `CNI-HOSTPORT-DNAT` must come after its rule.
+    /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
     is_taken: bool,
     /// The rules in `CNI-HOSTPORT-DNAT` that match clients from the container's other networks, by `-i <interface>`.
     from_devices: Vec<ListedRule>,
@@ -458,10 +458,10 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
         // Only cnm creates the RETURN rule for loopback addresses, so this rule distinguishes cnm's chains from the
         // reference plugin's chains. Only cnm's chains are `is_traceable`: cnm may delete such a chain as stale as soon
         // as the container has no link on the host.
-        let is_marked = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
+        let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
-            is_traceable: is_marked,
+            is_traceable: is_created_by_cnm,
             ..RuleOwner::of_container(owner, redirection.target.0)
         }));
     }

@@ -71,6 +71,7 @@ impl PolicyTable {
                 let element = |(condition, member): &(Condition, _)| written.sets[condition].element(*member);
                 steps.extend(changes.removed.iter().map(element).map(Step::DeleteElement));
                 steps.extend(changes.added.iter().map(element).map(Step::AddElement));
+                // `has_other_filters` means that `ruleset.filters` has changed, not just the members of sets.
                 if changes.has_other_filters {
                     self.replace_filters(&mut written, ruleset, steps)?;
                 } else {
@@ -165,7 +166,8 @@ impl PolicyTable {
         self.commit(&steps)
     }
 
-    /// Returns the changes to the verdict maps that send each pod's packets to the chain for its NetworkPolicies.
+    /// Returns the changes to `LINK_SETS`, the sets and verdict maps whose keys are the pods' interfaces (links). The
+    /// maps send each pod's packets to the chain of its filter.
     fn plan_links(&mut self, written: &Written, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
         let key = |element: &Element| (element.set.name, element.key.clone());
         let mut missing = BTreeMap::new();

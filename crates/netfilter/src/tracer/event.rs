@@ -103,11 +103,11 @@ pub enum Action {
     Continue,
 }
 
-/// Parses a trace event, and returns it with the index of the `Pattern` that has selected the packet. Returns `None`
-/// for packets that another process traces.
+/// Parses a trace event. Returns `None` for packets that another process traces.
 ///
-/// Only events from the tracer's own chains identify the pattern. So `pattern_by_id` remembers the pattern for the
-/// packet's trace id, for the events from other chains.
+/// The tracer has a list of `Pattern`s, which describe the packets to trace. The returned number is the index of the
+/// pattern that matches the packet. Only events from the tracer's own chains contain that index. So `pattern_by_id`
+/// stores it under the packet's trace id, which the events from other chains have, too.
 pub(super) fn parse(
     message: &Message<'_>,
     own_table: &str,
@@ -124,8 +124,7 @@ pub(super) fn parse(
     let action = parse_action(attributes)?;
 
     if table == own_table {
-        // The tracer's rules jump to a chain `pass-N` or `stop-N`. N is the index of the `Pattern`, the description of
-        // packets to trace, that has matched.
+        // The tracer's rules jump to a chain `pass-N` or `stop-N`. N is the index of the matching pattern.
         let Action::Jump(target) = action else { return None };
         let (verb, pattern) = target.split_once('-')?;
         let pattern = pattern.parse().ok()?;

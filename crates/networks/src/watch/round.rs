@@ -27,8 +27,8 @@ use crate::repair::{Outcome, follow_podman, host, repair_attachments};
 /// The maximum number of network names in one log line.
 const NAMES_IN_LOG: usize = 5;
 
-/// The attachments that `cnm repair --watch` saw in its previous check, each with the time at which its result was
-/// saved. The next check uses them to recognise new and reconnected containers.
+/// The attachments that the previous round saw, each with the time at which its CNI result was saved. The next round
+/// uses them to recognise new and reconnected containers.
 pub(super) type KnownAttachments = HashSet<(Owner, Option<SystemTime>)>;
 
 /// The inputs of one round of checks and repairs.
@@ -158,8 +158,8 @@ impl Round<'_> {
     /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
     /// network is listed if one of its attachments was not found intact, unless that is only a repeated failure.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
-        // `HostOnly` checks only the host's network namespace. So the list of all attachments can be empty: it only
-        // serves to order the default routes inside a container.
+        // The empty argument would list all attachments, to order the default routes inside a container. `HostOnly`
+        // does not need that list, because it checks only the host's network namespace.
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
@@ -203,8 +203,8 @@ impl Round<'_> {
         (repaired, damaged_networks)
     }
 
-    /// Cleans up after the overlays that podman has removed, and saves a copy of each new overlay's configuration.
-    /// Returns the names of the new overlays.
+    /// Cleans up after the overlays that podman has removed. That needs their configuration, so this also saves a copy
+    /// of each new overlay's configuration. Returns the names of the new overlays.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.suspicion.has_podman_changed
             || self.suspicion.extent != Extent::None
@@ -226,7 +226,8 @@ impl Round<'_> {
         new_overlays
     }
 
-    /// Restores the links and rules of the overlays that this host needs even without a local container.
+    /// Restores the links and rules of the overlays with `ingress`. This host needs them even without a local
+    /// container, to forward published ports to other hosts.
     ///
     /// Restoring an overlay is costly, because it connects a temporary sandbox. So periodic checks, which have no
     /// `causes`, skip it. An overlay is restored only in these cases:

@@ -9,8 +9,8 @@ use packet_trace::Namespace;
 /// The addresses that stand for the Internet, in the order in which they are tried.
 ///
 /// The first two are reserved for documentation (RFC 5737, RFC 3849). Bogon filters drop such addresses, although they
-/// let real machines through. So a lost probe is repeated with an address of the AS112 sink (RFC 7534), which is no
-/// bogon and has no clients.
+/// let real machines through. So a lost test packet is repeated with an address of the AS112 sink (RFC 7534), which is
+/// no bogon and has no clients.
 pub(super) const INTERNET: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 213)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0x213)),
