@@ -1,20 +1,20 @@
-//! Defines a host's id and addresses. The *tunnel address* is the IPv6 address of the host's WireGuard device.
+//! Defines a host's id and addresses. The *WireGuard address* is the IPv6 address of the host's WireGuard device.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// The random id that a host chooses once, and keeps when its address changes.
 pub type HostId = u64;
 
-/// The first half of all tunnel addresses: a /64 of the unique local addresses (RFC 4193), the same in all clusters.
+/// The prefix of all WireGuard addresses: a /64 of the unique local addresses (RFC 4193), the same in all clusters.
 const PREFIX: u128 = 0xfd63_6e6d << 96;
 
-/// Returns a host's tunnel address.
-pub(crate) fn tunnel_address(host: HostId) -> Ipv6Addr {
+/// Returns a host's WireGuard address.
+pub(crate) fn wireguard_address(host: HostId) -> Ipv6Addr {
     Ipv6Addr::from_bits(PREFIX | u128::from(host))
 }
 
-/// Whether an address is a host's tunnel address.
-pub(crate) fn is_tunnel_address(address: IpAddr) -> bool {
+/// Whether an address is a host's WireGuard address.
+pub(crate) fn is_wireguard_address(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.to_bits() >> 64 == PREFIX >> 64)
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn is_tunnel_address(address: IpAddr) -> bool {
 pub struct OwnAddresses {
     /// The host's underlay address, outside of the WireGuard tunnels, and the agent's UDP port.
     pub outside: SocketAddr,
-    /// The host's tunnel address. `None` if the host has no WireGuard.
+    /// The host's WireGuard address. `None` if the host has no WireGuard.
     pub tunnel: Option<IpAddr>,
     /// Whether the host is behind NAT.
     pub is_behind_nat: bool,
@@ -36,7 +36,7 @@ impl From<SocketAddr> for OwnAddresses {
 }
 
 impl OwnAddresses {
-    /// Returns the address by which the other agents know this agent. Behind NAT, that is the tunnel address,
+    /// Returns the address by which the other agents know this agent. Behind NAT, that is the WireGuard address,
     /// because the underlay address is unreachable.
     pub(crate) fn advertised(&self) -> SocketAddr {
         match self.tunnel {

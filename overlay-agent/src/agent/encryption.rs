@@ -7,7 +7,7 @@ use tracing::info;
 
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::host::{HostId, OwnAddresses, tunnel_address};
+use crate::host::{HostId, OwnAddresses, wireguard_address};
 use crate::problem::{Problem, network_problem};
 use crate::wireguard::Tunnels;
 
@@ -33,7 +33,7 @@ impl Encryption {
             info!("networks cannot be encrypted: {reason}");
         }
 
-        let tunnel: Option<IpAddr> = tunnels.as_ref().ok().map(|_| tunnel_address(id).into());
+        let tunnel: Option<IpAddr> = tunnels.as_ref().ok().map(|_| wireguard_address(id).into());
         Self { tunnels, addresses: OwnAddresses { outside, tunnel, is_behind_nat }, error: None }
     }
 

@@ -44,7 +44,7 @@ impl Liveness {
                 // The host's underlay address may have changed, or be behind NAT or a firewall that drops ICMP. So if
                 // that address does not answer, also ping through the tunnels, where the pings travel as UDP: to the
                 // host's WireGuard address, and to its gateway addresses in the overlays.
-                let tunnel = members.tunnel_address_of(member).map(Destination::from);
+                let tunnel = members.wireguard_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
                 let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
                 let answers = ping::answers(sockets.clone(), host.ip(), fallbacks, timeout);

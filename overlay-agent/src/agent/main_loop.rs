@@ -178,7 +178,7 @@ impl<'a> Agent<'a> {
     }
 
     async fn on_poll_tick(&mut self) -> Work {
-        if self.cluster.needs_tunnel_address() {
+        if self.cluster.needs_wireguard_address() {
             info!("this host is behind NAT: the others reach it through WireGuard");
             return Work::Exit(Exit::BehindNat);
         }

@@ -9,7 +9,7 @@ use model::{FIREWALL_LAYOUT, Mac};
 
 use crate::clock::unix_time;
 use crate::cluster::{Member, Members};
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 use crate::networks::{self, LocalNetworks};
 use crate::problem::Problem;
 use crate::upgrade;
@@ -95,8 +95,8 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
     let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
     // A network is encrypted if its VTEP (the host's address for VXLAN packets) is a WireGuard address.
-    let each =
-        common.map(|(_, network)| if is_tunnel_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
+    let each = common
+        .map(|(_, network)| if is_wireguard_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
     each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
 }
 

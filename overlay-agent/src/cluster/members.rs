@@ -31,7 +31,7 @@ use super::records::{HostRecord, KnownHost, Member};
 use super::subnets::claims::Competition;
 use crate::clock::{STALE_TIME, unix_time};
 use crate::config::Config;
-use crate::host::{HostId, OwnAddresses, tunnel_address};
+use crate::host::{HostId, OwnAddresses, wireguard_address};
 use crate::transport::{Datagrams, Port, Statistics};
 use crate::upgrade;
 
@@ -295,11 +295,11 @@ impl Members {
     }
 
     /// Returns the WireGuard address of another host, if both hosts have WireGuard.
-    pub(crate) fn tunnel_address_of(&self, host: &Member) -> Option<IpAddr> {
+    pub(crate) fn wireguard_address_of(&self, host: &Member) -> Option<IpAddr> {
         if self.this.record.tunnel.is_none() || host.record.tunnel.is_none() {
             return None;
         }
-        Some(tunnel_address(host.record.id?).into())
+        Some(wireguard_address(host.record.id?).into())
     }
 
     /// Returns the hosts that are down, if they went down within the last day or still have host subnets.

@@ -183,7 +183,7 @@ impl Cluster {
             self.settle_claims();
         }
 
-        if self.schedule.is_write_due() && !self.needs_tunnel_address() {
+        if self.schedule.is_write_due() && !self.needs_wireguard_address() {
             self.schedule.begin_write_interval();
             // The first write replaces the previous agent process's state on all hosts. So wait until this host's
             // networks and the other hosts' states are known, or until the timeout.
@@ -417,7 +417,7 @@ impl Cluster {
     /// Only a host with an encrypted network switches its address. Without such a network, a firewall may block
     /// WireGuard's port. The switch may also be needless: cloud hosts see NAT when they contact a public address, but
     /// still reach each other directly at their private addresses.
-    pub fn needs_tunnel_address(&self) -> bool {
+    pub fn needs_wireguard_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
         has_encrypted_network && self.members.has_discovered_nat()

@@ -7,7 +7,7 @@ use problem::Severity;
 
 use super::members::{ANSWER_TIMEOUT, Members};
 use super::records::NetworkRecord;
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, host_problem, network_problem};
 use crate::transport::{Rejection, Statistics};
@@ -73,7 +73,7 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless if the host is reached through WireGuard, if some of its datagrams do arrive from the
         // advertised address (`authenticated`), or if it is a seed without networks, and so without containers.
-        if is_tunnel_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
+        if is_wireguard_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
             continue;
         }
 

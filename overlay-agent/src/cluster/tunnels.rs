@@ -1,7 +1,7 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
 //! A host behind NAT cannot be reached at its underlay address (`addresses.outside`), which is private and may not be
-//! unique. So the host advertises its WireGuard address (`addresses.tunnel`, `is_tunnel_address`) instead, as soon as
+//! unique. So the host advertises its WireGuard address (`addresses.tunnel`) instead, as soon as
 //! it has an encrypted network and has detected the NAT.
 //!
 //! NAT is detected from the agents' handshakes, whose results are in the UDP port's statistics. `translated` maps a
@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::members::Members;
 use super::records::Member;
-use crate::host::{HostId, is_tunnel_address};
+use crate::host::{HostId, is_wireguard_address};
 use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
 
@@ -40,7 +40,7 @@ impl Members {
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.port.statistics().translated.get(&host.address)?;
         let is_direct =
-            self.port.statistics().authenticated.contains(&host.address) && !is_tunnel_address(host.address.ip());
+            self.port.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
     }
 
@@ -64,8 +64,8 @@ impl Members {
             }
 
             let has_traffic =
-                host.networks.iter().any(|(vni, network)| is_local(*vni) && is_tunnel_address(network.vtep));
-            let is_behind_nat = is_tunnel_address(host.address.ip());
+                host.networks.iter().any(|(vni, network)| is_local(*vni) && is_wireguard_address(network.vtep));
+            let is_behind_nat = is_wireguard_address(host.address.ip());
             let public_address = self.public_address(host);
             hosts.insert(id, TunnelHost { id, tunnel, is_behind_nat, public_address, has_traffic });
         }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use linux::neighbour::{BROADCAST, Entry, ListedEntry};
 use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, network_group};
 
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
 /// A snapshot of the kernel's links, addresses, routing rules, and forwarding and neighbour entries.
@@ -106,7 +106,7 @@ impl Overlay<'_> {
                 mtu: self.device.mtu,
                 subnets: nets.map(IpNet::trunc).collect(),
                 // The network is encrypted if its VXLAN packets are sent from the host's WireGuard address.
-                encrypted: is_tunnel_address(self.vxlan.local),
+                encrypted: is_wireguard_address(self.vxlan.local),
             },
             is_internal: self.is_internal,
             vtep: self.vxlan.local,

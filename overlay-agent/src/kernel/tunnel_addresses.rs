@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::OverlayTables;
 use super::overlay::control_plane_overlay;
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 use crate::networks::Vni;
 
 /// The tunnel addresses that this process has replaced.
@@ -74,9 +74,9 @@ fn choose(vxlan: &Vxlan, original: Option<IpAddr>, host_address: IpAddr, address
 
     replacements.into_iter().find(|address| {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        // Replace a WireGuard address (which `is_tunnel_address` detects) only with another WireGuard address. With an
+        // Replace a WireGuard address only with another WireGuard address. With an
         // underlay address, an encrypted network would send its packets in clear text.
-        let has_same_protection = is_tunnel_address(*address) == is_tunnel_address(vxlan.local);
+        let has_same_protection = is_wireguard_address(*address) == is_wireguard_address(vxlan.local);
         address.is_ipv4() == vxlan.local.is_ipv4() && has_same_protection && !is_link_local
     })
 }

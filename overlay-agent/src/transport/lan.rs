@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::Datagrams;
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 
 /// The maximum extra delay of a late or duplicated packet.
 const MAX_LATENESS: Duration = Duration::from_millis(300);
@@ -205,7 +205,7 @@ impl Inbox {
 #[async_trait]
 impl Datagrams for Interface {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        let from = if is_tunnel_address(to.ip()) { self.tunnel } else { Some(self.address) };
+        let from = if is_wireguard_address(to.ip()) { self.tunnel } else { Some(self.address) };
         let from = from.ok_or(io::ErrorKind::NetworkUnreachable)?;
         if let Some(recorded) = &mut self.lan.state().recorded {
             recorded.push((datagram.to_vec(), from, to));

@@ -30,7 +30,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tracing::debug;
 use zstd::bulk::{Compressor, Decompressor};
 
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 use datagram::{Header, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, OLDEST_VERSION};
 pub(crate) use datagram::{KEY_SIZE, Keys};
 use hello::Hello;
@@ -327,7 +327,7 @@ impl<D: Datagrams> Worker<D> {
             peer.version = hello.common_version();
             // Detect NAT by comparing the advertised addresses with the observed addresses. A handshake that arrives
             // through WireGuard says nothing about NAT.
-            if !is_tunnel_address(from.ip()) {
+            if !is_wireguard_address(from.ip()) {
                 let mut statistics = lock(&self.statistics);
                 statistics.note_source(hello.address, from);
                 if let Some(seen) = hello.seen

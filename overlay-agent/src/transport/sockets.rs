@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 
 /// How long to retry binding a port that is in use. When the main loop restarts, its previous sockets are closed a
 /// moment later.
@@ -61,7 +61,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
 impl Datagrams for Sockets {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let socket = match &self.tunnel {
-            Some(tunnel) if is_tunnel_address(to.ip()) => tunnel,
+            Some(tunnel) if is_wireguard_address(to.ip()) => tunnel,
             _ => &self.outside,
         };
         socket.send_to(datagram, to).await.map(drop)

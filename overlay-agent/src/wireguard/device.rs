@@ -12,7 +12,7 @@ use model::{
 };
 use wireguard::{Peer, PeerChange, PublicKey, WireGuard};
 
-use crate::host::is_tunnel_address;
+use crate::host::is_wireguard_address;
 
 /// The bytes that WireGuard adds to each packet: an IPv6 header, a UDP header, and WireGuard's header and tag.
 const OVERHEAD: u32 = 40 + 8 + 32;
@@ -76,7 +76,7 @@ impl Device {
 
         let addresses = self.linux.addresses(Netns::Host, link.index)?;
         // The WireGuard address is derived from the host's id. Delete the addresses of earlier ids.
-        let old = addresses.iter().filter(|net| **net != self.address && is_tunnel_address(net.addr()));
+        let old = addresses.iter().filter(|net| **net != self.address && is_wireguard_address(net.addr()));
         changes.extend(old.map(|net| Change::DeleteAddress(name.clone(), Address::without_dad(*net))));
         if !addresses.contains(&self.address) {
             self.enable_ipv6()?;

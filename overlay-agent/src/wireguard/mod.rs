@@ -19,7 +19,7 @@ use std::time::Instant;
 use model::KernelError;
 
 use crate::clock::STALE_TIME;
-use crate::host::{HostId, tunnel_address};
+use crate::host::{HostId, wireguard_address};
 use device::Device;
 pub(crate) use host::{Tunnel, TunnelHost};
 pub(crate) use key::PresharedKeys;
@@ -39,7 +39,7 @@ impl Tunnels {
     ///
     /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {
-        let mut device = Device::open(tunnel_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
+        let mut device = Device::open(wireguard_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
         let (_, peers) = device.restore()?;
         device.greet(&peers)?;
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })

@@ -12,7 +12,7 @@ use wireguard::{Peer, PeerChange, PublicKey};
 
 use super::host::TunnelHost;
 use super::key::{KeyOrder, PresharedKeys};
-use crate::host::{HostId, tunnel_address};
+use crate::host::{HostId, wireguard_address};
 
 /// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -93,7 +93,7 @@ impl Planner {
             let endpoint = self.choose_endpoint(this, host, hosts, peer, now);
             let relay = self.find_relay(this, host, hosts, peer);
             plan.relay = plan.relay.or(relay);
-            allowed_ips.entry(relay.unwrap_or(host.id)).or_default().insert(tunnel_address(host.id));
+            allowed_ips.entry(relay.unwrap_or(host.id)).or_default().insert(wireguard_address(host.id));
             let change =
                 PeerChange { preshared_key: Some(key), endpoint, keepalive: Some(keepalive), ..PeerChange::default() };
             required.insert(host.tunnel.public_key, change);

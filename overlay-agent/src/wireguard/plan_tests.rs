@@ -93,7 +93,7 @@ fn each_host_is_a_peer_with_its_own_address() {
     let mut one = Simulation::new(host(1, false));
     one.update(&[two.clone(), three.clone()], UnknownPeers::Remove);
     assert_eq!(one.peer(&two).endpoint.unwrap().to_string(), "192.0.2.2:4795");
-    assert_eq!(one.peer(&two).addresses, allowed(&[tunnel_address(2)]));
+    assert_eq!(one.peer(&two).addresses, allowed(&[wireguard_address(2)]));
     assert_eq!((one.peer(&two).keepalive, one.peer(&three).keepalive), (KEEPALIVE, 0), "unused connections may close");
     assert_ne!(one.peer(&two).preshared_key, [0; 32]);
 
@@ -161,14 +161,14 @@ fn two_hosts_behind_nat_without_a_direct_connection_use_the_same_seed() {
         seeds.iter().for_each(|seed| simulation.peer(seed).handshake = Some(SECOND));
         simulation.tried(&hosts, other, 20);
         assert_eq!(simulation.update(&hosts, UnknownPeers::Remove).relay, Some(8));
-        assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[tunnel_address(8), tunnel_address(other.id)]));
+        assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[wireguard_address(8), wireguard_address(other.id)]));
         assert_eq!(simulation.peer(other).addresses, BTreeSet::new());
         assert_ne!(simulation.tried(&hosts, other, 10), [""; 0], "the direct way is still tried");
 
         simulation.peer(other).handshake = Some(SECOND);
         assert_eq!(simulation.update(&hosts, UnknownPeers::Remove).relay, None);
-        assert_eq!(simulation.peer(other).addresses, allowed(&[tunnel_address(other.id)]));
-        assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[tunnel_address(8)]));
+        assert_eq!(simulation.peer(other).addresses, allowed(&[wireguard_address(other.id)]));
+        assert_eq!(simulation.peer(&seeds[1]).addresses, allowed(&[wireguard_address(8)]));
     }
     let relayed = TunnelHost { tunnel: Tunnel { relay: Some(8), ..one.tunnel.clone() }, ..one };
     assert!(is_relay(8, from_ref(&relayed)) && !is_relay(9, &[relayed]));

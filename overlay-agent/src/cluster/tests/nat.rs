@@ -10,15 +10,15 @@ use super::SECOND;
 use super::lab::{KEY, Lab, LabHost, definition, new_state};
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::host::{OwnAddresses, tunnel_address};
+use crate::host::{OwnAddresses, wireguard_address};
 
 /// The address that both hosts behind NAT have in their own networks.
 const PRIVATE: ([u8; 4], u16) = ([192, 168, 1, 2], 4794);
 
-/// Adds a host that is known by its tunnel address.
+/// Adds a host that is known by its WireGuard address.
 fn add_host(lab: &mut Lab) -> usize {
     let state = new_state();
-    let address = SocketAddr::new(tunnel_address(state.id).into(), 4794);
+    let address = SocketAddr::new(wireguard_address(state.id).into(), 4794);
     lab.hosts.push(LabHost { address, local: BTreeMap::new(), agent: None, state });
     lab.hosts.len() - 1
 }
@@ -44,17 +44,17 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
     let hosts = [add_host(&mut lab), add_host(&mut lab)];
     for host in hosts {
         start_behind_nat(&mut lab, host, false).await;
-        assert!(!lab.agent(host).needs_tunnel_address(), "no other host has answered yet");
+        assert!(!lab.agent(host).needs_wireguard_address(), "no other host has answered yet");
     }
     lab.run(SECOND * 3).await;
-    assert!(hosts.iter().all(|host| !lab.agent(*host).needs_tunnel_address()), "they have no encrypted network");
+    assert!(hosts.iter().all(|host| !lab.agent(*host).needs_wireguard_address()), "they have no encrypted network");
     let problems = lab.agent(0).problems();
     assert!(problems.iter().any(|problem| problem.msg.contains("(192.168.1.2) is behind NAT")), "{problems:?}");
 
     for host in hosts {
         let network = OverlayDefinition { encrypted: true, ..OverlayDefinition::new(7, &definition(7)) };
         lab.agent(host).define_network(network);
-        assert!(lab.agent(host).needs_tunnel_address());
+        assert!(lab.agent(host).needs_wireguard_address());
     }
 
     for host in hosts {
@@ -67,7 +67,7 @@ async fn two_hosts_with_the_same_address_behind_different_nats_are_told_apart() 
     // Until the earlier address is forgotten.
     lab.run(SECOND * 3).await;
     for host in hosts {
-        assert!(!lab.agent(host).needs_tunnel_address());
+        assert!(!lab.agent(host).needs_wireguard_address());
         assert_eq!(lab.agent(host).problems(), []);
     }
     assert_eq!(lab.agent(0).problems(), []);
@@ -79,7 +79,7 @@ async fn containers_of_an_encrypted_network_stay_connected_when_the_address_of_t
     for host in 0..4 {
         lab.create(host, 7, 0..3).await;
         let id = lab.hosts[host].state.id;
-        lab.hosts[host].local.get_mut(&7).unwrap().vtep = tunnel_address(id).into();
+        lab.hosts[host].local.get_mut(&7).unwrap().vtep = wireguard_address(id).into();
         lab.publish(host).await;
     }
     lab.settle(SECOND * 3).await;
