@@ -184,7 +184,7 @@ fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Resul
     for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
         if let Some(value) = joined.get(option) {
             let msg =
-                format!("network {name} has {option}={value}, but Docker's containers leave it by docker_gwbridge");
+                format!("network {name} has {option}={value}, but Docker's containers go out through docker_gwbridge");
             return Err(Error::config(msg).with_details(format!(
                 "to accept that the option has no effect in Docker, create the network with -o {option}={value}"
             )));

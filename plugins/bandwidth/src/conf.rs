@@ -70,7 +70,7 @@ fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Opti
     let burst = bytes.ok_or_else(|| node.invalid_value(burst_key, "burst cannot be more than 4GB"))?;
     let limit = RateLimit { rate: rate / 8, burst };
     if !limit.passes_anything() {
-        let what = format!("too small for {rate_key} {rate}: it is shorter than one tick of the kernel's clock");
+        let what = format!("too small for {rate_key} {rate}: no packet would pass, so raise the burst");
         return Err(node.invalid_value(burst_key, what));
     }
     Ok(Some(limit))

@@ -94,5 +94,5 @@ fn check_address(address: IpAddr, leased: &[&Ip]) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::config(format!("hostAddress: {address} is not in the subnet of the endpoints"))
-        .with_details("endpoints would send to it by their gateway; choose an address in their subnet"))
+        .with_details("containers could not reach this address directly; choose an address in their subnet"))
 }

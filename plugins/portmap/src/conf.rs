@@ -186,7 +186,7 @@ fn check_ingress(conf: &Node<'_>) -> Result<(), Error> {
     if let Some(key) = CONFLICTING_KEYS.iter().find(|key| is_set(key)) {
         return Err(conf
             .key_error("ingress", format!("cannot be used together with {key}"))
-            .with_details("the other hosts do not know this key, and containers see the client's address"));
+            .with_details("remove one of the two keys: ingress ports can be neither restricted nor masqueraded"));
     }
     match conf.text("backend")?.and_then(Backend::from_name) {
         Some(Backend::Iptables) => Err(conf

@@ -138,13 +138,12 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
 
 /// Returns the error for a parent that is in a bridge, or already has an ipvlan when a macvlan is wanted (or the
 /// reverse).
-///
-/// In the message, "parent" and "master" both mean this interface.
 fn other_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
-    let (this, other) = if kind == "macvlan" { ("a macvlan", "an ipvlan") } else { ("an ipvlan", "a macvlan") };
+    let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
     Error::internal(format!("failed to create {kind}: {parent} has another use")).with_details(format!(
-        "a bridge port or the parent of {other} cannot be the master of {this}; for a bridge port, name the bridge itself as master; see: ip -d link show {parent}"
+        "{parent} is in a bridge, or is already the parent of {other_kind}; if it is in a bridge, name the bridge \
+         itself in the key master; see: ip -d link show {parent}"
     ))
 }
 

@@ -259,11 +259,11 @@ fn add_explains_a_vlan_id_that_another_interface_has() {
 #[test]
 fn add_explains_a_parent_that_has_another_use() {
     for (kind, this, other) in [
-        (macvlan(MacvlanMode::Bridge), "macvlan", "the parent of an ipvlan cannot be the master of a macvlan"),
+        (macvlan(MacvlanMode::Bridge), "macvlan", "already the parent of an ipvlan"),
         (
             LinkKind::Ipvlan { mode: IpvlanMode::L2, flag: IpvlanFlag::Bridge },
             "ipvlan",
-            "the parent of a macvlan cannot be the master of an ipvlan",
+            "already the parent of a macvlan",
         ),
     ] {
         let error = Described::on_parent(kind).refused(&host(), &format!("create {this}"), EBUSY);

@@ -346,7 +346,7 @@ impl Enforcer {
             );
             problems.push(Problem::error(
                 msg,
-                format!("delete cnm's pod so that it installs its plugins, then delete pod {namespace}/{name}"),
+                format!("delete cnm's pod to reinstall the plugins, then delete pod {namespace}/{name}"),
             ));
         }
         Report { problems, policies, is_applied, refusals: self.table.refused_count().unwrap_or_default() }

@@ -30,7 +30,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
             "another program has replaced the plugin {driver}, so after a boot, packets for other nodes' pods can take \
              the default route unencrypted"
         );
-        problems.push(Problem::new(severity, msg, "delete cnm's pod on this node, so that it installs its plugins"));
+        problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
 
     // A plugin that is missing in /opt/cni/bin is only a warning, because the runtime may search further directories.

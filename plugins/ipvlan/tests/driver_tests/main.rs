@@ -106,5 +106,5 @@ fn add_fails_with_advice_on_the_parent_of_a_macvlan() {
     host.add_sandbox(CONTAINER);
     let error = host.add(CONTAINER, Fault::Never).result.unwrap_err();
     assert!(error.msg.starts_with("failed to create ipvlan: up0 has another use"), "{error}");
-    assert!(error.details.contains("the parent of a macvlan cannot be the master of an ipvlan"), "{error}");
+    assert!(error.details.contains("already the parent of a macvlan"), "{error}");
 }
