@@ -30,11 +30,11 @@ pub(crate) enum ClusterCommand {
     /// List the hosts
     #[command(alias = "list")]
     Ls,
-    /// Take this host out of its cluster, and free its host subnets
+    /// Take this host out of its cluster, and free its address ranges in the overlays
     ///
     /// Stops overlay-agent, and deletes its configuration and its state.
     Leave,
-    /// Remove hosts that are down, and free their host subnets
+    /// Remove hosts that are down, and free their address ranges in the overlays
     ///
     /// A host that still has the key becomes a member again when it returns. Rotate the key to exclude it.
     #[command(alias = "remove")]

@@ -64,7 +64,7 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     port
     underlay
     controlPlane
-    hostPrefix              the prefix length of the host subnets
+    hostPrefix              the prefix length of each host's address range
     encrypted               WireGuard encrypts the packets between the hosts
     ingress                 every host publishes the ports of all containers
 

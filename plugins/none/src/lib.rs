@@ -15,7 +15,7 @@ pub struct NoNetwork;
 impl Driver for NoNetwork {
     const TYPE: &'static str = "none";
     const HELP: &'static str = "\
-none: the container has no network, only lo. CHECK fails if it has another interface.
+none: the container has no network, only lo. CHECK fails if another interface is up.
 It has no keys of its own.";
     const KEYS: &'static [&'static str] = &[];
 
