@@ -35,6 +35,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
         }
     }
 
+    let mut has_intact = false;
     let mut broken = Vec::new();
     let mut not_broken = Vec::new();
     for (attachment, outcome) in
@@ -49,7 +50,10 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
                 *unchecked_by_reason.entry(reason).or_default() += 1;
                 not_broken.push(attachment);
             }
-            Outcome::Intact => not_broken.push(attachment),
+            Outcome::Intact => {
+                has_intact = true;
+                not_broken.push(attachment);
+            }
             Outcome::Disconnected => {}
         }
     }
@@ -61,7 +65,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     }
     let unchecked = unchecked_by_reason.values().sum();
     // `cnm status` lists what it has examined. Add to that list only if some container was really checked.
-    if broken.len() + not_broken.len() > unchecked {
+    if has_intact || !broken.is_empty() {
         findings.note("the links, addresses and firewall rules of containers", Ok(()));
     }
     for (reason, count) in unchecked_by_reason {
