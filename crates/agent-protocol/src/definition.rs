@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::{Check, Difference, LinkSettings, Vni};
+use crate::{AdmitRequest, Difference, LinkSettings, Vni};
 
 /// The driver options that restrict who can reach an overlay's containers.
 const SAFETY_OPTIONS: [&str; 4] = ["icc", "isolate", "gatewayModeIPv4", "gatewayModeIPv6"];
@@ -106,15 +106,15 @@ impl OverlayDefinition {
         Self { name, vni, port, subnets, encrypted, ..self }
     }
 
-    /// Updates this definition with the settings that the plugin `vxlan-overlay` has sent in `check`. Fields that only
+    /// Updates this definition with the settings that the plugin `vxlan-overlay` sent in `request`. Fields that only
     /// `network create` provides, such as `options`, stay unchanged.
     #[must_use]
-    pub fn with_check(self, check: &Check) -> Self {
+    pub fn with_request(self, request: &AdmitRequest) -> Self {
         Self {
-            host_prefixes: check.host_prefixes.clone(),
-            ingress: check.ingress,
-            internal: check.internal.or(self.internal),
-            ..self.with_links(check.vni, &check.definition)
+            host_prefixes: request.host_prefixes.clone(),
+            ingress: request.ingress,
+            internal: request.internal.or(self.internal),
+            ..self.with_links(request.vni, &request.definition)
         }
     }
 

@@ -107,7 +107,8 @@ pub struct IngressPort {
 #[serde(rename_all = "camelCase")]
 pub enum Request {
     /// Asks whether this host can take part in a network. ADD sends this request before it reserves an address.
-    Check(Check),
+    #[serde(rename = "check")]
+    Admit(AdmitRequest),
     /// Asks for the cluster's definition of a network. `cnm network create` sends this request before it chooses
     /// subnets.
     Find {
@@ -150,11 +151,11 @@ pub enum Request {
     Leave {},
 }
 
-/// An overlay's settings on this host, which the plugin `vxlan-overlay` sends in `Request::Check`. The agent checks
-/// them for conflicts with other hosts. This is not CNI's CHECK command.
+/// An overlay's settings on this host, which the plugin `vxlan-overlay` sends in `Request::Admit`. The agent checks
+/// them for conflicts with other hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Check {
+pub struct AdmitRequest {
     /// VXLAN network identifier.
     pub vni: Vni,
     /// The settings that must be the same on all hosts.
@@ -196,7 +197,7 @@ pub struct Check {
     pub internal: Option<bool>,
 }
 
-/// Serializes [`LinkSettings`] inside a [`Check`], where `encrypted` is omitted if it is false.
+/// Serializes [`LinkSettings`] inside an [`AdmitRequest`], where `encrypted` is omitted if it is false.
 #[derive(Serialize)]
 #[serde(remote = "LinkSettings")]
 struct LinkSettingsInCheck {
@@ -222,7 +223,7 @@ pub enum LocalSource {
     Fixed,
 }
 
-impl Check {
+impl AdmitRequest {
     /// Creates a request to check an overlay's settings and this host's VXLAN address `local`. The request reserves no
     /// address range.
     #[must_use]

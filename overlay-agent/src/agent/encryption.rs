@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use agent_protocol::Check;
+use agent_protocol::AdmitRequest;
 use tracing::info;
 
 use crate::cluster::Cluster;
@@ -60,8 +60,8 @@ impl Encryption {
     }
 
     /// Returns a problem if the network is encrypted, but this host cannot use WireGuard. `host` is this host's name.
-    pub(crate) fn refuse(&self, check: &Check, host: &str) -> Option<Problem> {
-        if !check.definition.encrypted {
+    pub(crate) fn refuse(&self, request: &AdmitRequest, host: &str) -> Option<Problem> {
+        if !request.definition.encrypted {
             return None;
         }
 
@@ -69,6 +69,6 @@ impl Encryption {
         let what = format!("this host cannot encrypt it: {reason}");
         let advice = "encryption needs the kernel module `wireguard` and a `key` in the agent's configuration; correct \
                       the cause, then run: systemctl restart overlay-agent";
-        Some(network_problem(check.vni, &check.definition.name, host, &what, advice))
+        Some(network_problem(request.vni, &request.definition.name, host, &what, advice))
     }
 }

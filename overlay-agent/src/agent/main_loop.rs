@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent_protocol::{Check, LocalSource, Request};
+use agent_protocol::{AdmitRequest, LocalSource, Request};
 use anyhow::Context;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -77,12 +77,10 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The last accepted [`Check`], kept to reserve this host's address ranges (host subnets) for a new network.
-    ///
-    /// A command that creates a network first calls the plugin's STATUS, which sends a `Check`, and then sends
-    /// [`Request::Define`]. The agent reserves the ranges at `Define`, but needs the tunnel address from the `Check`.
-    /// The field is `None` if the `Check` came from ADD, or if the configuration sets the ranges itself.
-    last_status_check: Option<Check>,
+    /// The plugin's last request, if it came from STATUS and the agent must choose this host's address ranges.
+    /// `network create` calls STATUS, and then sends [`Request::Define`]. The agent reserves the ranges at `Define`,
+    /// with the settings from the request saved here.
+    last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged: BTreeSet<Problem>,
 }
@@ -110,7 +108,7 @@ impl<'a> Agent<'a> {
             probe_sockets,
             liveness: Liveness::default(),
             paths: Paths::default(),
-            last_status_check: None,
+            last_status_request: None,
             logged: BTreeSet::new(),
         })
     }

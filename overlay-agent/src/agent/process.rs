@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use agent_protocol::{Check, Request, Vni};
+use agent_protocol::{AdmitRequest, Request, Vni};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ pub(super) struct Process {
     /// The plugin's latest request for each network with the option `ingress`, which the kernel does not show. In such
     /// a network, containers that were connected before the agent's first start need an address range reserved. The
     /// request (from CHECK or STATUS) is kept until the agent has read the containers and can reserve that range.
-    pub(super) ingress_checks: BTreeMap<Vni, Check>,
+    pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
     /// Notified when names of this host's containers have changed.
@@ -73,7 +73,7 @@ impl Process {
             signals,
             server,
             waiting: Vec::new(),
-            ingress_checks: BTreeMap::new(),
+            ingress_requests: BTreeMap::new(),
             examinations: JoinSet::new(),
             names_changed,
             previous_address: None,
@@ -81,12 +81,12 @@ impl Process {
         })
     }
 
-    /// Adds a request to [`Process::ingress_checks`], if it is a check of a network with `ingress`.
+    /// Adds a request to [`Process::ingress_requests`], if it is an `Admit` for a network with `ingress`.
     pub(super) fn note_ingress(&mut self, request: &Request) {
-        if let Request::Check(check) = request
-            && check.ingress
+        if let Request::Admit(request) = request
+            && request.ingress
         {
-            self.ingress_checks.insert(check.vni, check.clone());
+            self.ingress_requests.insert(request.vni, request.clone());
         }
     }
 

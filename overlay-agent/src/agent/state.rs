@@ -24,7 +24,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, LocalSource};
+use agent_protocol::{AdmitRequest, HostSubnets, LocalSource};
 use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -170,15 +170,15 @@ impl StateDirectory {
         }
     }
 
-    /// Saves the tunnel address and the host subnets after the agent has accepted the plugin's `check`, so that a later
+    /// Saves the tunnel address and the host subnets after the agent has admitted a container, so that a later
     /// ADD can use them without the agent. Writes nothing if they are unchanged.
-    pub(crate) fn save_admission(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
-        let Some(saved) = self.claims.get_mut(&check.vni) else { return };
-        let tunnel = check.local_source.map(|source| SavedTunnel { address: check.local, source }).or(saved.tunnel);
+    pub(crate) fn save_admission(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
+        let Some(saved) = self.claims.get_mut(&request.vni) else { return };
+        let tunnel = request.local_source.map(|source| SavedTunnel { address: request.local, source }).or(saved.tunnel);
         if saved.host_subnets.as_ref() != host_subnets || saved.tunnel != tunnel {
             saved.host_subnets = host_subnets.cloned();
             saved.tunnel = tunnel;
-            self.save(StateFile::Claim(check.vni));
+            self.save(StateFile::Claim(request.vni));
         }
     }
 

@@ -1,11 +1,11 @@
 //! Decides whether a container may be connected to a network on this host.
 //!
-//! The plugin asks for this decision with a `Check` request. A claim is a host's reservation of host subnets: the
+//! The plugin asks for this decision with an `AdmitRequest`. A claim is a host's reservation of host subnets: the
 //! ranges of an overlay's subnet from which only that host assigns addresses.
 
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets};
+use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
 use system::message::short_list;
 
@@ -24,7 +24,7 @@ const RELAY_TIME: Duration = Duration::from_millis(1300);
 /// The maximum number of host names in an error message.
 const MAX_NAMES: usize = 8;
 
-/// The agent's response to the plugin's [`Check`] request: whether this host may use a network.
+/// The agent's response to the plugin's [`AdmitRequest`]: whether this host may use a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admission {
     /// The decision depends on other hosts: ask again when something has changed.
@@ -37,11 +37,11 @@ pub enum Admission {
 
 /// Checks that no other host uses this host's tunnel address or configured address ranges. Unless the container is
 /// already connected, the network must also agree with the cluster's definition (`decision`).
-pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -> Result<(), Problem> {
-    let Check { vni, definition, local, .. } = check;
+pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
+    let AdmitRequest { vni, definition, local, .. } = request;
     let decision = members.decide(&definition.name);
-    if !check.connected {
-        decision.check(check)?;
+    if !request.connected {
+        decision.check(request)?;
     }
     // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
     // only a new network: an existing network already has the route, so refusing would not help.
@@ -51,7 +51,7 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
         return Err(problem);
     }
 
-    let configured = check.fixed_subnets();
+    let configured = request.fixed_subnets();
     let unclaimed = configured.iter().filter(|net| claims.get(*vni).is_none_or(|own| !own.subnets.contains_key(net)));
     for (host, network) in
         members.other_machines().filter_map(|host| Some((&host.record.name, host.networks.get(vni)?)))
@@ -66,31 +66,31 @@ pub(super) fn check_network(check: &Check, members: &Members, claims: &Claims) -
             return Err(same_vtep(*vni, &definition.name, host, *local));
         }
         if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
-            return Err(same_subnet(check, host, *subnet));
+            return Err(same_subnet(request, host, *subnet));
         }
     }
     for subnet in configured {
         if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
-            return Err(same_subnet(check, &host.name, subnet));
+            return Err(same_subnet(request, &host.name, subnet));
         }
     }
     Ok(())
 }
 
 /// Returns the problem that this host and another host assign addresses from the same range.
-fn same_subnet(check: &Check, host: &str, subnet: IpNet) -> Problem {
+fn same_subnet(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
     let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; \
                   otherwise, install the same version of the plugins and of overlay-agent on this host";
-    network_problem(check.vni, &check.definition.name, host, &what, advice)
+    network_problem(request.vni, &request.definition.name, host, &what, advice)
 }
 
 /// Refuses a static IP address that an endpoint on another host uses. That host may have just failed, which would free
 /// the address, so the decision is pending until a new heartbeat arrives. Returns `None` if there is no conflict.
-pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Duration) -> Option<Admission> {
-    for address in &check.requested {
+pub(super) fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Duration) -> Option<Admission> {
+    for address in &request.requested {
         for host in members.other_machines() {
-            let mut endpoints = host.endpoints_in(check.vni).map(|(_, endpoint)| endpoint);
+            let mut endpoints = host.endpoints_in(request.vni).map(|(_, endpoint)| endpoint);
             let Some(endpoint) = endpoints.find(|endpoint| endpoint.addresses.contains(address)) else { continue };
             // `waited` is the age of the request. Keep waiting if the host's last heartbeat may have been sent before
             // the request arrived.
@@ -99,44 +99,51 @@ pub(super) fn find_address_conflict(check: &Check, members: &Members, waited: Du
             }
 
             let what = format!("{address} belongs to {} on {}", endpoint.short_name(), host.record.name);
-            return Some(refuse(check, host, &what, "stop that container first, or request another address"));
+            return Some(refuse(request, host, &what, "stop that container first, or request another address"));
         }
     }
     None
 }
 
-/// Decides on the plugin's `check` after this host has announced which address ranges (host subnets) it wants. An ADD
+/// Decides on the plugin's `request` after this host has announced which address ranges (host subnets) it wants. An ADD
 /// is pending until this host may use the ranges, and they have a free address.
 pub(super) fn decide(
-    check: &Check,
+    request: &AdmitRequest,
     members: &Members,
     claims: &Claims,
     usage: &Usage<'_>,
     waited: Duration,
 ) -> Admission {
-    match claims.host_subnets(check.vni, usage, members.id) {
+    match claims.host_subnets(request.vni, usage, members.id) {
         // No container is being connected, so no free address is needed.
-        subnets if !check.claim => Admission::Accepted(subnets),
-        Some(subnets) if claims.has_free_address(check.vni, usage) => Admission::Accepted(Some(subnets)),
+        subnets if !request.claim => Admission::Accepted(subnets),
+        Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
         // Without `host_prefixes`, the agent chooses no address range for this host, so there is nothing to wait for.
-        _ if check.host_prefixes.is_empty() => Admission::Accepted(None),
+        _ if request.host_prefixes.is_empty() => Admission::Accepted(None),
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {
             let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
-            refuse(check, &members.this, "this host has not got a host subnet (its own range of addresses) yet", advice)
+            refuse(
+                request,
+                &members.this,
+                "this host has not got a host subnet (its own range of addresses) yet",
+                advice,
+            )
         }
     }
 }
 
 /// Refuses a request because no host subnet is free, and names the hosts that are down but still hold host subnets.
-pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
+pub(super) fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("other hosts have taken all host subnets of {subnet}");
     let mut advice = "create the network with a larger subnet and smaller host subnets on all hosts: \
                       --subnet 10.128.0.0/14 -o hostPrefix=26"
         .to_owned();
 
-    let holders =
-        members.known.iter().filter(|host| host.claims.get(&check.vni).is_some_and(|claim| !claim.subnets.is_empty()));
+    let holders = members
+        .known
+        .iter()
+        .filter(|host| host.claims.get(&request.vni).is_some_and(|claim| !claim.subnets.is_empty()));
     let is_down = |host: &&KnownHost| {
         !members
             .replicas
@@ -151,9 +158,9 @@ pub(super) fn refuse_exhausted(check: &Check, members: &Members, Exhausted(subne
         what.push_str(&format!(", and {} of these hosts are down: {listed}", down.len()));
         advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
     }
-    refuse(check, &members.this, &what, &advice)
+    refuse(request, &members.this, &what, &advice)
 }
 
-fn refuse(check: &Check, host: &Member, what: &str, advice: &str) -> Admission {
-    Admission::Refused(network_problem(check.vni, &check.definition.name, &host.record.name, what, advice))
+fn refuse(request: &AdmitRequest, host: &Member, what: &str, advice: &str) -> Admission {
+    Admission::Refused(network_problem(request.vni, &request.definition.name, &host.record.name, what, advice))
 }

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use agent_protocol::{Check, Creator, Difference, OverlayDefinition};
+use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
 
 use super::catalog::Entry;
 use super::members::Members;
@@ -76,12 +76,12 @@ fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a O
 
 impl Decision<'_> {
     /// Checks the settings in the plugin's request against the cluster's definition.
-    pub(super) fn check(&self, check: &Check) -> Result<(), Problem> {
+    pub(super) fn check(&self, request: &AdmitRequest) -> Result<(), Problem> {
         if let Some(problem) = self.removal_problem() {
             return Err(problem);
         }
         let Some(current) = &self.definition else { return Ok(()) };
-        let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_check(check);
+        let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_request(request);
         let Some(difference) = new.conflict(current) else { return Ok(()) };
 
         let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
@@ -89,8 +89,8 @@ impl Decision<'_> {
             // Another host with the current settings blocks the change in two cases:
             // - The change turns off `internal` or `encrypted`.
             // - The change would cut off that host's running containers (it has some if `links` is set).
-            //   A `network create` (`check.claim` is false) that only changes options like `internal` does not count.
-            let cuts_off = check.claim || new.link_conflict(current).is_some();
+            //   A `network create` (`request.claim` is false) that only changes options like `internal` does not count.
+            let cuts_off = request.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {
             holders.next()

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets};
+use agent_protocol::{AdmitRequest, HostSubnets};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -274,40 +274,40 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks whether this host can take part in a network, and claims host subnets if `check.claim` is set, as it is
+    /// Checks whether this host can take part in a network, and claims host subnets if `request.claim` is set, as it is
     /// for ADD. `waited` is the age of the request.
-    pub async fn admit(&mut self, check: &Check, waited: Duration) -> Admission {
-        if let Err(problem) = admission::check_network(check, &self.members, &self.claims) {
+    pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
+        if let Err(problem) = admission::check_network(request, &self.members, &self.claims) {
             return Admission::Refused(problem);
         }
-        if check.claim && !self.visit(check).await && waited < ADMISSION_TIMEOUT {
+        if request.claim && !self.visit(request).await && waited < ADMISSION_TIMEOUT {
             return Admission::Pending;
         }
-        if let Some(admission) = admission::find_address_conflict(check, &self.members, waited) {
+        if let Some(admission) = admission::find_address_conflict(request, &self.members, waited) {
             return admission;
         }
 
-        if check.claim {
-            let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
-            match self.claims.claim(check, &usage, &self.members.competition()) {
-                Ok(true) => self.advertise_admitted(check.vni),
+        if request.claim {
+            let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+            match self.claims.claim(request, &usage, &self.members.competition()) {
+                Ok(true) => self.advertise_admitted(request.vni),
                 Ok(false) => {}
-                Err(exhausted) => return admission::refuse_exhausted(check, &self.members, exhausted),
+                Err(exhausted) => return admission::refuse_exhausted(request, &self.members, exhausted),
             }
         }
 
-        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
-        let admission = admission::decide(check, &self.members, &self.claims, &usage, waited);
+        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+        let admission = admission::decide(request, &self.members, &self.claims, &usage, waited);
         // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
-        if check.claim && check.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
-            self.subscriptions.note_admission(check.vni);
+        if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
+            self.subscriptions.note_admission(request.vni);
         }
         admission
     }
 
     /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
-    async fn visit(&mut self, check: &Check) -> bool {
-        let Check { vni, definition, local, .. } = check;
+    async fn visit(&mut self, request: &AdmitRequest) -> bool {
+        let AdmitRequest { vni, definition, local, .. } = request;
         if !self.subscriptions.networks.contains_key(vni) {
             let definition = definition.clone();
             let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
@@ -321,10 +321,10 @@ impl Cluster {
 
     /// Starts to reserve this host's address ranges (host subnets) in a network. A reservation takes a second, which
     /// the first container's ADD would otherwise have to wait.
-    pub fn claim_in_advance(&mut self, check: &Check) {
-        let usage = self.subscriptions.usage(check.vni, &self.members, &self.view);
+    pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
+        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
-        if self.claims.claim(check, &usage, &self.members.competition()) == Ok(true) {
+        if self.claims.claim(request, &usage, &self.members.competition()) == Ok(true) {
             self.advertise_claims();
         }
     }
@@ -336,13 +336,13 @@ impl Cluster {
 
     /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether the
     /// network has such containers.
-    pub(crate) fn claim_for_containers(&mut self, check: &Check) -> bool {
-        let network = self.subscriptions.networks.get(&check.vni);
-        let is_needed = self.claims.get(check.vni).is_none_or(|claim| claim.subnets.is_empty())
+    pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
+        let network = self.subscriptions.networks.get(&request.vni);
+        let is_needed = self.claims.get(request.vni).is_none_or(|claim| claim.subnets.is_empty())
             && network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()))
-            && admission::check_network(check, &self.members, &self.claims).is_ok();
+            && admission::check_network(request, &self.members, &self.claims).is_ok();
         if is_needed {
-            self.claim_in_advance(check);
+            self.claim_in_advance(request);
         }
         is_needed
     }

@@ -37,7 +37,7 @@ fn a_check_is_answered_by_the_layout_or_an_error() {
         let mut server = Server::open(&path).unwrap();
         let client = thread::spawn(move || [send(&path, CHECK), send(&path, CHECK)]);
         let first = server.next().await;
-        let Request::Check(check) = &first.request else { panic!("{first:?}") };
+        let Request::Admit(check) = &first.request else { panic!("{first:?}") };
         assert_eq!((check.vni, check.definition.name.as_str(), check.definition.mtu), (94, "web", 1450));
         assert_eq!(
             (check.local.to_string(), check.host_subnets[0].to_string()),

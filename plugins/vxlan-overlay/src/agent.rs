@@ -23,7 +23,7 @@ use crate::upgrade;
 const START_AGENT: &str = "start it with: systemctl start overlay-agent; `cnm status` says why it does not run";
 
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
-pub(crate) struct Check<'a> {
+pub(crate) struct LocalSettings<'a> {
     pub(crate) vxlan: &'a Vxlan,
     /// How the tunnel address was chosen: by default, from a configured interface, or as a fixed address.
     pub(crate) local_source: LocalSource,
@@ -49,7 +49,7 @@ pub(crate) struct Response {
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
-impl Check<'_> {
+impl LocalSettings<'_> {
     /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the host subnets for
     /// this host's containers.
     ///
@@ -92,7 +92,7 @@ impl Check<'_> {
     fn to_agent_request(&self, request: &Request) -> Result<AgentRequest, Error> {
         let is_add = request.command == Command::Add;
         let requested = if is_add { request.requested_addresses()? } else { Vec::new() };
-        Ok(AgentRequest::Check(agent_protocol::Check {
+        Ok(AgentRequest::Admit(agent_protocol::AdmitRequest {
             vni: self.vxlan.vni,
             definition: LinkSettings {
                 name: request.network.clone(),

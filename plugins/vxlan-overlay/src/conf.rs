@@ -12,7 +12,7 @@ use cni::{Code, Command, Error, Request};
 use model::configuration::{container_name, is_deleting};
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 
-use crate::agent::{Check, Response, tunnel_address};
+use crate::agent::{LocalSettings, Response, tunnel_address};
 use crate::peers::Peers;
 use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
@@ -261,7 +261,7 @@ impl Tunnel {
         }
 
         let conf = request.conf();
-        let check = Check {
+        let settings = LocalSettings {
             vxlan: &self.vxlan,
             local_source: self.underlay_conf.local_source(&self.underlay),
             mtu: self.mtu,
@@ -271,7 +271,7 @@ impl Tunnel {
             pod_network: conf.flag("podNetwork")?,
             subnets,
         };
-        check.ask(request, context).map(Some)
+        settings.ask(request, context).map(Some)
     }
 
     /// Returns the interfaces from which the firewall accepts VXLAN packets ([`Overlay::sender_devices`]).

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, Request, Response};
+use agent_protocol::{AdmitRequest, HostSubnets, Request, Response};
 use model::FIREWALL_LAYOUT;
 use tokio::time::Instant;
 use tracing::warn;
@@ -37,7 +37,7 @@ impl Agent<'_> {
     pub(super) async fn respond(&mut self, pending: PendingRequest, since: Instant) {
         let members = self.cluster.members();
         let response = match &pending.request {
-            Request::Check(check) => match self.admit(check, since).await {
+            Request::Admit(request) => match self.admit(request, since).await {
                 Admission::Pending => return self.process.waiting.push((pending, since)),
                 Admission::Refused(error) => Response::Refused { error },
                 Admission::Accepted(host_subnets) => {
@@ -55,12 +55,12 @@ impl Agent<'_> {
             Request::Tunnel { vni } => Response::Tunnel { address: members.default_tunnel_address(*vni) },
             Request::Define(network) => {
                 self.cluster.define_network(network.clone());
-                if let Some(check) = self.last_status_check.take_if(|check| check.vni == network.vni) {
-                    self.cluster.claim_in_advance(&check);
+                if let Some(request) = self.last_status_request.take_if(|request| request.vni == network.vni) {
+                    self.cluster.claim_in_advance(&request);
                     // Save the reserved host subnets at once. `cnm network rm` releases them by deleting their state
                     // file, which only works if the file already exists.
                     self.state.save_claims(&self.cluster);
-                    self.state.save_admission(&check, self.cluster.host_subnets(check.vni).as_ref());
+                    self.state.save_admission(&request, self.cluster.host_subnets(request.vni).as_ref());
                 }
                 self.state.save_claims(&self.cluster);
                 self.state.save_cluster(&self.cluster);
@@ -126,21 +126,21 @@ impl Agent<'_> {
         pending.respond_after(LEAVE_TIME, Response::Removed { host, subnets });
     }
 
-    /// Decides whether a container may join the overlay that `check` describes, and prepares this host for the ADD.
-    async fn admit(&mut self, check: &Check, since: Instant) -> Admission {
-        if let Some(problem) = self.encryption.refuse(check, &self.process.config.name) {
+    /// Decides whether a container may join the overlay that `request` describes, and prepares this host for the ADD.
+    async fn admit(&mut self, request: &AdmitRequest, since: Instant) -> Admission {
+        if let Some(problem) = self.encryption.refuse(request, &self.process.config.name) {
             return Admission::Refused(problem);
         }
 
-        let admission = self.cluster.admit(check, since.elapsed()).await;
+        let admission = self.cluster.admit(request, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // STATUS claims no host subnets (`claim` is false). Keep its `check`: if the network is created next
-            // (`Request::Define`), the agent uses the `check` to claim host subnets, so the first ADD need not wait.
+            // STATUS claims no host subnets (`claim` is false). Keep its `request`: if the network is created next
+            // (`Request::Define`), the agent uses the `request` to claim host subnets, so the first ADD need not wait.
             // Host subnets that the configuration sets (`fixed_subnets`) are not claimed in advance.
-            let can_claim_later = !check.claim && check.fixed_subnets().is_empty();
-            self.last_status_check = if can_claim_later { Some(check.clone()) } else { None };
+            let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
+            self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 
-            self.prepare(check, host_subnets.as_ref());
+            self.prepare(request, host_subnets.as_ref());
         }
         admission
     }
@@ -155,22 +155,22 @@ impl Agent<'_> {
         }
 
         let mut has_claimed = false;
-        for check in std::mem::take(&mut self.process.ingress_checks).into_values() {
-            if self.cluster.claim_for_containers(&check) {
-                self.prepare(&check, self.cluster.host_subnets(check.vni).as_ref());
+        for request in std::mem::take(&mut self.process.ingress_requests).into_values() {
+            if self.cluster.claim_for_containers(&request) {
+                self.prepare(&request, self.cluster.host_subnets(request.vni).as_ref());
                 has_claimed = true;
             }
         }
         has_claimed
     }
 
-    fn prepare(&mut self, check: &Check, host_subnets: Option<&HostSubnets>) {
+    fn prepare(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         // Save the host subnets and the tunnel address, so that a later ADD can read them if the agent is not running.
         self.state.save_claims(&self.cluster);
-        self.state.save_admission(check, host_subnets);
+        self.state.save_admission(request, host_subnets);
 
         // Subscribe to port changes now, because `portmap` publishes the container's ports next.
-        if check.ingress
+        if request.ingress
             && let Err(error) = self.dataplane.ingress.watch()
         {
             warn!("{error}");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use agent_protocol::{Check, LinkSettings, Request, Response, VXLAN_PORT};
+use agent_protocol::{AdmitRequest, LinkSettings, Request, Response, VXLAN_PORT};
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
@@ -15,8 +15,8 @@ async fn claim(simulation: &Simulation, host: usize) -> BTreeSet<IpNet> {
     let (name, subnets) = (network_name(VNI), BTreeSet::from([subnet(VNI)]));
     let settings = LinkSettings { name, port: VXLAN_PORT, mtu: 1450, subnets, encrypted: false };
     let host_prefixes = BTreeMap::from([(subnet(VNI), 24)]);
-    let check = Check { host_prefixes, claim: true, ..Check::new(VNI, settings, address(host)) };
-    match simulation.ask(host, Request::Check(check)).await {
+    let check = AdmitRequest { host_prefixes, claim: true, ..AdmitRequest::new(VNI, settings, address(host)) };
+    match simulation.ask(host, Request::Admit(check)).await {
         Response::Accepted { host_subnets: Some(own), .. } => own.subnets.into_iter().collect(),
         response => panic!("{response:?}"),
     }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets, OverlayDefinition};
+use agent_protocol::{AdmitRequest, HostSubnets, OverlayDefinition};
 use ipnet::IpNet;
 use model::interface::first_address;
 use model::{Mac, other_host_subnets, preferred_host_subnet};
@@ -122,26 +122,26 @@ impl Claims {
     /// Host subnets that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
     pub(in crate::cluster) fn claim(
         &mut self,
-        check: &Check,
+        request: &AdmitRequest,
         usage: &Usage<'_>,
         competition: &Competition<'_>,
     ) -> Result<bool, Exhausted> {
-        let before = self.get(check.vni).cloned();
-        let previous = self.iter().find(|(_, claim)| claim.network.name == check.definition.name);
-        let network = previous.map(|(_, claim)| claim.network.clone()).unwrap_or_default().with_check(check);
+        let before = self.get(request.vni).cloned();
+        let previous = self.iter().find(|(_, claim)| claim.network.name == request.definition.name);
+        let network = previous.map(|(_, claim)| claim.network.clone()).unwrap_or_default().with_request(request);
         let claim = self.define(network, competition.unix_time);
 
-        let fixed = check.fixed_subnets();
+        let fixed = request.fixed_subnets();
         // Release the host subnets that do not fit the configuration any more.
         claim.subnets.retain(|host_subnet, _| {
-            let division = check.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
+            let division = request.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
             division.is_some_and(|(_, prefix)| *prefix == host_subnet.prefix_len()) || fixed.contains(host_subnet)
         });
         for host_subnet in fixed {
             claim.subnets.entry(host_subnet).or_insert(Some(competition.unix_time));
         }
 
-        for (&subnet, &prefix) in &check.host_prefixes {
+        for (&subnet, &prefix) in &request.host_prefixes {
             let claimed = claim.subnets.keys().copied().filter(|host_subnet| subnet.contains(host_subnet));
             let size: u128 = claimed.clone().map(capacity).sum();
             let free: u128 = claimed.map(|host_subnet| usage.count_free(host_subnet)).sum();
@@ -159,8 +159,8 @@ impl Claims {
                 continue;
             }
 
-            // The first candidate is computed from the last bits of this host's VXLAN source address (`check.local`).
-            let preferred = preferred_host_subnet(subnet, prefix, check.local);
+            // The first candidate is computed from the last bits of this host's VXLAN source address (`request.local`).
+            let preferred = preferred_host_subnet(subnet, prefix, request.local);
             let mut candidates = [preferred].into_iter().chain(other_host_subnets(subnet, preferred));
             match candidates.find(|host_subnet| competition.is_free(claim, subnet, *host_subnet)) {
                 Some(host_subnet) => drop(claim.subnets.insert(host_subnet, None)),
@@ -361,12 +361,15 @@ mod tests {
         let [preferred, next]: [IpNet; 2] = ["10.94.7.0/24", "10.94.8.0/24"].map(|subnet| subnet.parse().unwrap());
         let settings =
             LinkSettings { name: "web".into(), port: 4789, mtu: 1450, subnets: [subnet].into(), encrypted: false };
-        let check = Check { host_prefixes: [(subnet, 24)].into(), ..Check::new(94, settings, [192, 0, 2, 7].into()) };
+        let request = AdmitRequest {
+            host_prefixes: [(subnet, 24)].into(),
+            ..AdmitRequest::new(94, settings, [192, 0, 2, 7].into())
+        };
         let usage = Usage { local: None, admitted: 0, cluster: ClusterAddresses::Hosts(Vec::new()) };
         let (mut claims, mut rivals, start) = (Claims::default(), KnownHosts::default(), Instant::now());
 
-        assert_eq!(claims.claim(&check, &usage, &competition(&rivals)), Ok(true));
-        assert_eq!(claims.claim(&check, &usage, &competition(&rivals)), Ok(false));
+        assert_eq!(claims.claim(&request, &usage, &competition(&rivals)), Ok(true));
+        assert_eq!(claims.claim(&request, &usage, &competition(&rivals)), Ok(false));
         assert_eq!(claims.settle(&competition(&rivals), start + CLAIM_TIME), [], "it is not announced yet");
         claims.mark_announced(start);
         assert_eq!(claims.settle(&competition(&rivals), start + CLAIM_TIME / 2), []);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use agent_protocol::{Check, HostSubnets};
+use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
 
 use super::SECOND;
@@ -14,25 +14,25 @@ use crate::networks::Endpoint;
 const DAY: u64 = 24 * 3600;
 
 /// Returns the request that the plugin sends before it connects a container: `/26` host subnets in a `/18` subnet.
-pub(super) fn check_request(lab: &Lab, host: usize) -> Check {
+pub(super) fn admit_request(lab: &Lab, host: usize) -> AdmitRequest {
     let subnet: IpNet = "10.128.0.0/18".parse().unwrap();
     let mut definition = definition(7);
     definition.subnets = BTreeSet::from([subnet]);
-    Check {
+    AdmitRequest {
         host_prefixes: [(subnet, 26)].into(),
         claim: true,
-        ..Check::new(7, definition, lab.hosts[host].address.ip())
+        ..AdmitRequest::new(7, definition, lab.hosts[host].address.ip())
     }
 }
 
 impl Lab {
     /// Asks for the host subnets of a host as ADD does, and waits for the answer.
     async fn subnets(&mut self, host: usize) -> Result<HostSubnets, String> {
-        let check = check_request(self, host);
+        let check = admit_request(self, host);
         self.ask(host, &check).await
     }
 
-    pub(super) async fn ask(&mut self, host: usize, check: &Check) -> Result<HostSubnets, String> {
+    pub(super) async fn ask(&mut self, host: usize, check: &AdmitRequest) -> Result<HostSubnets, String> {
         let start = tokio::time::Instant::now();
         loop {
             match self.agent(host).admit(check, start.elapsed()).await {
@@ -117,7 +117,7 @@ async fn claim_with_addresses_that_end_alike(hosts: u16) {
         let mut lab = Lab::with_addresses(hosts, |host| ([10, 0, host.to_be_bytes()[1] + 1, 5], 4794).into()).await;
         lab.run(SECOND * seeds).await;
         // All at the same time.
-        let checks: Vec<_> = (0..count).map(|host| check_request(&lab, host)).collect();
+        let checks: Vec<_> = (0..count).map(|host| admit_request(&lab, host)).collect();
         let start = tokio::time::Instant::now();
         let mut open: BTreeSet<usize> = (0..count).collect();
         while !open.is_empty() {
@@ -237,7 +237,7 @@ async fn a_requested_address_of_another_host_is_refused() {
     lab.run(SECOND * 2).await;
     let address = lab.connect(1, 1).await.unwrap();
     lab.run(SECOND).await;
-    let check = Check { requested: [address.parse().unwrap()].into(), ..check_request(&lab, 0) };
+    let check = AdmitRequest { requested: [address.parse().unwrap()].into(), ..admit_request(&lab, 0) };
     let error = lab.ask(0, &check).await.unwrap_err();
     assert_eq!(error, format!("network network7 (VNI 7): {address} belongs to web on host1"));
     // A container that was stopped a moment ago.
@@ -252,7 +252,7 @@ async fn all_subnets_can_be_taken() {
     lab.run(SECOND * 2).await;
     let subnet: IpNet = "10.128.0.0/18".parse().unwrap();
     for host in 0..3 {
-        let check = Check { host_prefixes: [(subnet, 19)].into(), ..check_request(&lab, host) };
+        let check = AdmitRequest { host_prefixes: [(subnet, 19)].into(), ..admit_request(&lab, host) };
         let answer = lab.ask(host, &check).await;
         assert_eq!(answer.is_ok(), host < 2, "{answer:?}");
     }

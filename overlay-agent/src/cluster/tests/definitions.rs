@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use agent_protocol::Check;
+use agent_protocol::AdmitRequest;
 use ipnet::IpNet;
 
 use super::SECOND;
@@ -87,7 +87,7 @@ async fn a_network_is_checked_before_the_first_container_gets_an_address() {
     let own: IpAddr = "192.0.2.4".parse().unwrap();
     let part: IpNet = "10.3.0.0/16".parse().unwrap();
     let mut check = async |vni, definition: &LinkSettings, part: IpNet, local| {
-        let check = Check { host_subnets: vec![part], ..Check::new(vni, definition.clone(), local) };
+        let check = AdmitRequest { host_subnets: vec![part], ..AdmitRequest::new(vni, definition.clone(), local) };
         match agent.admit(&check, Duration::ZERO).await {
             Admission::Accepted(_) => Ok(()),
             Admission::Refused(problem) => Err(problem.msg),

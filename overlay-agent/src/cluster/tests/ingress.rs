@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use agent_protocol::{Check, IngressPort};
+use agent_protocol::{AdmitRequest, IngressPort};
 use ipnet::Ipv4Net;
 
 use super::SECOND;
-use super::claims::check_request;
+use super::claims::admit_request;
 use super::lab::{Lab, ip, mac};
 
 #[tokio::test(start_paused = true)]
@@ -14,7 +14,7 @@ async fn each_host_has_its_own_ingress_addresses_and_knows_the_ports_of_others()
     let mut lab = Lab::new(5).await;
     lab.run(SECOND * 2).await;
     for host in 0..5 {
-        let check = Check { ingress: host != 4, ..check_request(&lab, host) };
+        let check = AdmitRequest { ingress: host != 4, ..admit_request(&lab, host) };
         lab.ask(host, &check).await.unwrap();
         lab.create(host, 7, [1]).await;
     }

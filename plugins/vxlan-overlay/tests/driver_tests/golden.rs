@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 
-use agent_protocol::{Check, HostSubnets, LinkSettings, Request, Response};
+use agent_protocol::{AdmitRequest, HostSubnets, LinkSettings, Request, Response};
 use cni::Command;
 use fake_kernel::FakeKernel;
 use model::{
@@ -74,7 +74,7 @@ fn request_and_responses_match_agent_protocol() {
     let (overlay, sent) = parse_with_agent(&accepted);
 
     let subnet = "10.94.0.0/16".parse().unwrap();
-    let request = Request::Check(Check {
+    let request = Request::Admit(AdmitRequest {
         vni: 94,
         definition: LinkSettings {
             name: "web".into(),
