@@ -180,7 +180,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
                 runtime.config_dir.display()
             )))
         }
-        NetworkCommand::Reload { .. } => Err(Error::config("there is no command reload")
+        NetworkCommand::Reload { .. } => Err(Error::config("there is no command `reload`")
             .with_details("`cnm repair` restores the firewall rules, links and addresses of all containers")),
     }
 }

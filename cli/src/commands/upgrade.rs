@@ -121,7 +121,7 @@ fn replace_daemons() -> Result<Vec<String>, Error> {
         let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
         match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
             Ok(()) => replaced.push(name),
-            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart it"),
+            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart that process"),
         }
     }
     Ok(replaced)
@@ -218,7 +218,7 @@ impl OldDaemon {
             return if has_ended {
                 Ok(())
             } else {
-                Err(io::Error::other("the new resolver has not taken over its sockets"))
+                Err(io::Error::other("the new DNS resolver has not taken over the old one's sockets"))
             };
         }
         if let Some(unit) = main_process_of_service(process) {

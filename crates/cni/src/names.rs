@@ -63,7 +63,7 @@ pub fn validate_ifname(name: &str) -> Result<(), Error> {
     }
     if name.contains('%') {
         return refuse("interface name contains %").map_err(|error| {
-            error.with_details("the kernel would replace it by a number; give the full name, e.g. eth0")
+            error.with_details("the kernel would replace %d by a number; give the full name, e.g. eth0")
         });
     }
     Ok(())

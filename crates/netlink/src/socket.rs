@@ -241,7 +241,10 @@ impl Netlink {
                 return Ok(objects);
             }
         }
-        Err(Refusal { errno: libc::EINTR, message: format!("the list changed during each of {DUMP_TRIES} dumps") })
+        Err(Refusal {
+            errno: libc::EINTR,
+            message: format!("the kernel's list changed during all {DUMP_TRIES} attempts to read it"),
+        })
     }
 
     /// Requests a list of objects like [`Netlink::dump`], also if they change all the time, like the links of a busy

@@ -54,8 +54,9 @@ impl Plugin for Static {
             let Some(recorded) = previous.ips.iter().find(|recorded| recorded.address.addr() == ip.address.addr())
             else {
                 let msg = format!("static: the address {} is not in prevResult", ip.address);
-                return Err(Error::new(DRIFT, msg)
-                    .with_details("the container was connected with other addresses; restart it to apply this one"));
+                return Err(Error::new(DRIFT, msg).with_details(
+                    "the container was connected with other addresses; restart the container to apply this address",
+                ));
             };
             // Compare the gateway only if one is configured. Without a configured gateway, the calling plugin, such as
             // `bridge`, may have chosen one itself.

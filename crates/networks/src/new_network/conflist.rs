@@ -119,7 +119,7 @@ impl NewNetwork {
         let (what, advice) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
         } else if options.keys.get("icc") == Some(&json!(false)) {
-            ("icc=false", "the hosts reach other hosts' containers through the network")
+            ("icc=false", "icc=false would block the connections that `ingress` forwards between hosts")
         } else {
             return Ok(());
         };

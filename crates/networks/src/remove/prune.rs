@@ -320,11 +320,14 @@ impl<'a> Pruner<'a> {
             // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its
             // own list, which lacks the pods that were started before Multus was installed.
             if plugin.kind() == PluginKind::Multus {
-                notes.push(format!("{plugin_name} has not cleaned up: its GC can disconnect running pods"));
+                notes.push(format!(
+                    "{plugin_name} has not cleaned up: cnm skips its GC, which can disconnect running pods"
+                ));
                 continue;
             }
             let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
-                let reason = "that needs plugins for CNI 1.1.0, and a configuration that offers this version";
+                let reason =
+                    "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
                 notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
                 continue;
             };

@@ -186,14 +186,16 @@ impl Ends<'_> {
         });
         let Some(&address) = addresses.first() else {
             return Err(Error::config(format!("{name} has no address of the family that the trace from {from} needs"))
-                .with_details("both ends need IPv4, or both need IPv6; -4 and -6 must agree with them"));
+                .with_details("both ends need IPv4, or both need IPv6; with -4 or -6, both need that family"));
         };
 
         // Refuse a trace between two other machines: the host would send out a probe with a forged source address.
         let is_here = self.is_own(address) || self.containers.with_address(address).is_some();
         if matches!(source, Source::Elsewhere { .. }) && !is_here {
-            return Err(Error::config(format!("neither {from} nor {address} is on this host"))
-                .with_details("run the trace on the host of one end; behind NAT, name `host` as the destination"));
+            return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
+                "run the trace on the source's or the destination's host; if NAT forwards the destination address \
+                 to this host, name `host` as the destination",
+            ));
         }
         check_unicast(address)
     }

@@ -90,7 +90,10 @@ impl Pods {
             ));
         }
         if !hidden.is_empty() {
-            let msg = format!("host ports are not restored for sandboxes that cnm cannot see: {}", hidden.join(", "));
+            let msg = format!(
+                "deleted hostPort rules are not restored for pods whose network namespace cnm cannot see: {}",
+                hidden.join(", ")
+            );
             problems.push(Problem::warning(
                 msg,
                 "set the chart's value directories.sandboxes to the runtime's directory of network namespaces",

@@ -188,14 +188,14 @@ fn severity(pinged: &[&ProbeTarget], replied: &BTreeSet<IpAddr>) -> Severity {
 fn describe_small_mtu(target: &ProbeTarget, severity: Severity) -> Problem {
     let msg =
         format!("the path to node {} carries small packets, but drops packets of the pods' full MTU", target.node);
-    Problem::new(severity, msg, "set MTU to a smaller value, or raise the MTU of the network between the nodes")
+    Problem::new(severity, msg, "lower cnm's setting `MTU`, or raise the MTU of the network between the nodes")
 }
 
 fn describe(target: &ProbeTarget, further_nodes: usize, tunnel_port: u16, severity: Severity) -> Problem {
     let (path, advice) = match target.transport {
         Transport::DirectRoute => {
-            let advice = "the network between the nodes may drop packets with the addresses of pods: switch off its \
-                          source address check, or set MODE to vxlan";
+            let advice = "the network between the nodes may drop packets with the addresses of pods: switch off that \
+                          network's source address check, or set MODE to vxlan";
             ("by the direct route", advice.to_owned())
         }
         Transport::Tunnel => {

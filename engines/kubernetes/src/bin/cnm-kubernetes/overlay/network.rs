@@ -72,7 +72,8 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
         && !is_compatible(&installed, &serde_json::from_str(wanted)?)
     {
         // The old network must be removed first. That fails while pods are still connected to it.
-        let advice = "the podCIDR, POD_SUBNETS, MTU or ENCRYPTED has changed: delete the pods of this node";
+        let advice = "the podCIDR, POD_SUBNETS, MTU or ENCRYPTED has changed: delete the pods of this node, \
+                      so that cnm can recreate the pod network";
         run_command("cnm", &["network", "rm", NETWORK]).await.context(advice)?;
     }
 
