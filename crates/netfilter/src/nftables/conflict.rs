@@ -34,25 +34,30 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
         return Ok(owner_conflict(wanted, existing));
     };
-    let other = existing.target().unwrap_or("something else");
+    let what = format!("{} by chain {name}", kind.purpose.replace("{device}", &device));
+    let Some(other) = existing.target() else {
+        let message = format!(
+            "{} has an entry {existing} that jumps to no chain; delete the entry with `nft delete element`, \
+             unless your own rules need it",
+            existing.set
+        );
+        return Ok(KernelError::new(what, EEXIST, message));
+    };
     let owners = nft.elements(&[&CHAIN_OWNERS])?;
     let owners = owners.iter().filter(|chain_owner| chain_owner.target() == Some(other));
     let networks: Vec<&str> =
         owners.filter_map(|chain_owner| Some(chain_owner.comment.split_once(", net: ")?.1)).collect();
-    let networks = if networks.is_empty() { "no network".into() } else { networks.join(", ") };
-    // Fill in the error's text templates: `purpose` says what the wanted chain does, and `conflict` says why it cannot
-    // be used.
-    let what = kind.purpose.replace("{device}", &device);
+    let networks = if networks.is_empty() { "an unknown network".into() } else { networks.join(", ") };
     let message = kind.conflict.replace("{other}", other).replace("{networks}", &networks);
-    Ok(KernelError::new(format!("{what} by chain {name}"), EEXIST, message))
+    Ok(KernelError::new(what, EEXIST, message))
 }
 
 /// Returns the error for an element that has the key of `wanted`, but belongs to another network or endpoint.
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "it belongs to {holder}; requested by {}; disconnect the other container first (stop that container, or \
-         run `cnm disconnect NETWORK SANDBOX`); if that container no longer exists, run `cnm prune NETWORK`",
+        "the entry is needed for ({}), but belongs to {holder}; stop the container that has the entry, or run \
+         `cnm disconnect NETWORK CONTAINER`; if that container no longer exists, run `cnm prune NETWORK`",
         wanted.comment
     );
     KernelError::new(format!("add element {wanted} to {}", wanted.set), EEXIST, message)

@@ -123,9 +123,10 @@ pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
 
     let started = start(runtime)?;
     if started == Started::Running && !reaches_a_seed(token)? {
+        let seeds = Vec::from_iter(token.seeds.iter().map(ToString::to_string)).join(", ");
         match agent_files::add_seeds(&token.seeds) {
             Ok(()) => signal_agent(Signal::SIGHUP)?,
-            Err(error) => runtime.warn(format!("{error}; add the token's addresses to `seeds` yourself")),
+            Err(error) => runtime.warn(format!("{error}; add the hosts {seeds} to `seeds` in {CONFIG_FILE}")),
         }
     }
     Ok(started)

@@ -155,7 +155,8 @@ fn ufw_advice(ports: &[Redirection]) -> String {
     }
     format!(
         "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them\n\
-         to let every client reach the port in all containers and routed networks (narrow it by `from` and `to`):\n{}",
+         each command below opens a port of all containers and routed networks to every client; to allow less, \
+         add `from CLIENT`, or replace `any` with an address:\n{}",
         list(ports),
         ufw_commands(ports)
     )
@@ -172,7 +173,10 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
         let (_, last) = range[range.len() - 1];
         let numbers = if first == last { first.to_string() } else { format!("{first}:{last}") };
         text += &if protocol == Protocol::Sctp {
-            format!("  ufw has no command for {numbers}/sctp: set acceptPublishedPorts to true in its network\n")
+            format!(
+                "  ufw has no command for {numbers}/sctp: set `acceptPublishedPorts` to true in the container's \
+                 network\n"
+            )
         } else {
             format!("  ufw route allow to any port {numbers} proto {protocol}\n")
         };
@@ -190,17 +194,19 @@ impl DefaultDropChain {
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
-            text += &format!("  published ports that only its own rules open: {}\n", list(&self.closed));
+            text +=
+                &format!("  this chain blocks published ports that only its own rules open: {}\n", list(&self.closed));
         }
         if !self.open.is_empty() {
             let open = list(&self.open);
-            text += &format!("  published ports that are open unless one of its rules refuses the client: {open}\n");
+            text +=
+                &format!("  published ports that are open unless a rule of this chain refuses the client: {open}\n");
         }
         if !self.closable.is_empty() {
             let ports = if self.closable == self.open { "them".to_owned() } else { list(&self.closable) };
             text += &format!(
-                "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's plugin \
-                 firewall, which has precedence\n"
+                "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's \
+                 `firewall` plugin, whose setting has precedence\n"
             );
         }
         text

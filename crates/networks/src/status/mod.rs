@@ -238,7 +238,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
     let mut findings = Findings::default();
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;
     if !is_root() {
-        findings.not_examined.push("the host and the containers: run it as root".into());
+        findings.not_examined.push("the host and the containers: run `cnm status` as root".into());
         return Ok(NetworkReport { network, has_status, findings, unchecked: 0, probes: Probes::default() });
     }
 
@@ -280,9 +280,9 @@ impl Report {
         }
         self.default_drop_chains = default_drop_chains()?;
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
-            let msg =
-                "a version before 0.4.0 has opened published ports in ufw, and its rules last only until a restart";
-            let advice = "run `cnm upgrade`; on a Kubernetes node, end each allow-list with `ufw route deny` instead";
+            let msg = "cnm before 0.4.0 has opened published ports in ufw with rules that the next reboot deletes";
+            let advice = "run `cnm upgrade`; on a Kubernetes node, host ports will be open to all clients instead: \
+                          to limit a port, add a `ufw route deny` rule after your `ufw route allow` rules";
             self.findings.add(Problem::warning(msg, advice));
         }
         self.default_drop_chains.retain(DefaultDropChain::has_ports);

@@ -201,8 +201,8 @@ fn accept_router_advertisements() {
     match host::accept_advertisements() {
         Ok(changes) => changes.into_iter().for_each(log::info),
         Err(error) => log::error(format!(
-            "cannot let new uplinks accept router advertisements: {error}; they may lose their IPv6 default route, so \
-             correct that, and run `cnm repair`"
+            "cannot let new uplinks accept router advertisements: {error}; the host may lose its IPv6 default route; \
+             correct the error, and run `cnm repair`"
         )),
     }
 }

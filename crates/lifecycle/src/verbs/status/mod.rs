@@ -143,7 +143,7 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
         Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {
             Some(link) if !link.up => Err(Error::new(Code::LimitedConnectivity, format!("{name} is down"))
-                .with_details(format!("endpoints are cut off; bring it up with: ip link set {name} up"))),
+                .with_details(format!("the containers on {name} are cut off; run: ip link set {name} up"))),
             _ => Ok(()),
         },
         Need::VlanFiltering(bridge) => check_bridge_filters_vlans(kernel, &bridge),
@@ -274,7 +274,7 @@ fn check_parent(
 fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
     kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?.ok_or_else(|| {
         Error::new(Code::NotAvailable, format!("the parent interface {name} is missing"))
-            .with_details(format!("create it, or name another one; see: ip link show {name}"))
+            .with_details(format!("create it, or change the network's parent; see: ip link show {name}"))
     })
 }
 
@@ -305,10 +305,7 @@ fn check_kernel_features(
 
     let modules: Vec<&str> = missing.iter().map(|feature| feature.module()).collect();
     let names: Vec<String> = missing.iter().map(KernelFeature::to_string).collect();
-    let advice = format!(
-        "load what was built as a module with: modprobe -a {}; or boot a kernel that has it",
-        modules.join(" ")
-    );
+    let advice = format!("run: modprobe -a {}; if a module is not found, boot a kernel that has it", modules.join(" "));
     Err(Error::new(Code::NotAvailable, format!("the running kernel lacks {}", names.join(", "))).with_details(advice))
 }
 

@@ -85,7 +85,8 @@ fn prepare() -> anyhow::Result<()> {
     // Make the pods' network namespaces visible. The manifest mounts either their directory itself, or the node's
     // /proc/1 at /node-init. The second case needs a symbolic link, which may exist from before a container restart.
     if Path::new("/node-init").exists() && fs::symlink_metadata(named_netns::DIRECTORY).is_err() {
-        symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY).context("link to the node's sandboxes")?;
+        symlink(named_netns::DIRECTORY_OF_NODE, named_netns::DIRECTORY)
+            .context("cannot create the symlink to the pods' network namespaces")?;
     }
     // kubelet creates the lock files readable by all users, who could then lock them and block the plugins.
     for lock in LOCKS {

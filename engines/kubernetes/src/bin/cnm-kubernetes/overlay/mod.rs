@@ -81,7 +81,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
 /// Runs the mode `overlay` until SIGTERM. Starts `cnm-kubernetes agent` as a child process, and does the work of
 /// `cnm-kubernetes network` in this process.
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
-    log::info("this cluster keeps the overlay of 0.2.0 until MODE is set");
+    log::info("this cluster keeps the overlay of cnm 0.2.0 until MODE in cnm's manifest selects another mode");
     if !settings.unmasqueraded.is_empty() {
         log::warn("NO_MASQUERADE has no effect in the overlay; unset it: only vxlan, direct and wireguard use it");
     }
