@@ -26,7 +26,7 @@ use crate::before_27;
 /// not starting containers. Errors are only logged, so that one damaged network does not disable the driver.
 pub(crate) fn clean_up(runtime: &Runtime) {
     if let Err(error) = clean_networks(runtime) {
-        eprintln!("cannot remove the stale endpoints of Docker's networks: {error}");
+        eprintln!("cannot disconnect deleted containers from Docker's networks: {error}");
     }
 }
 
@@ -45,7 +45,7 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);
         let disconnected = ended.try_for_each(|attachment| disconnect(runtime, network, attachment));
         if let Err(error) = disconnected.and_then(|()| prune(runtime, &network.name, &PruneOptions::default())) {
-            eprintln!("cannot remove the stale endpoints of network {}: {error}", network.name);
+            eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
         }
         // Delete the files that `CreateEndpoint` has saved for endpoints that are not connected.
         let connected = runtime.attachments()?;

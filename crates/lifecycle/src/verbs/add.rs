@@ -102,7 +102,8 @@ impl<D: Driver> PendingAdd<'_, D> {
         firewall::use_kernel_names(&mut session, &mut intents)?;
         firewall::install(kernel, owner, &intents)?;
 
-        // `install` needed `kernel`, which ended the first session's borrow. Continue with the same `state`.
+        // A `Session` borrows `kernel` exclusively, so the first session had to end before `firewall::install` could
+        // use `kernel`. Open a second session with the same `state`.
         let mut session = Session::new(kernel, state);
         resources::ensure_all(&mut session, &owner.network, network.lifetime, &join.network)?;
         // The container may already have another network's default route, so choose metrics that do not collide.

@@ -160,7 +160,7 @@ impl HostFirewall {
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
                 if is_stated && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
-                    differences.push("the chain that records acceptPublishedPorts is missing".into());
+                    differences.push("table inet cnm lacks the chain that stores `acceptPublishedPorts`".into());
                 }
                 differences.extend(self.compare_zone(intents, &accepts)?);
             }

@@ -263,7 +263,7 @@ fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Famil
     match &flags.ipam_driver {
         IpamDriver::HostLocal | IpamDriver::NoAddresses => Ok(()),
         IpamDriver::Dhcp => {
-            let msg = "--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only";
+            let msg = "--ipam-driver dhcp: the DHCP server chooses the addresses (IPv4 only)";
             Err(Error::config(msg).with_details("leave out --subnet, --gateway, --ip-range, --ipv4 and --ipv6"))
         }
         IpamDriver::Plugin(name) => {

@@ -40,8 +40,10 @@ impl NewNetwork {
             && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
         {
             let subnets: Vec<String> = self.subnets.iter().map(|new| new.subnet.to_string()).collect();
-            let msg =
-                format!("option hostPrefix={prefix}: {} cannot have host subnets of this size", subnets.join(", "));
+            let msg = format!(
+                "option hostPrefix={prefix}: {} cannot be split into one /{prefix} per host",
+                subnets.join(", ")
+            );
             let advice = "choose a longer prefix than the subnet's prefix, and leave out --ip-range";
             return Err(NetworkError::of_options(&["hostPrefix"], Error::config(msg).with_details(advice)));
         }
@@ -192,7 +194,7 @@ impl NewNetwork {
                 return refuse("is not in a subnet of the network", "name its subnet with --subnet");
             };
             if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
-                let advice = "the first address of each host subnet is the gateway; give the machine another address";
+                let advice = "each host uses the first address of its range as gateway; reserve another address";
                 return refuse("is the gateway of a host", advice);
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));

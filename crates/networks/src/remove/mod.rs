@@ -136,7 +136,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         // An invalid configuration does not prevent the removal, because no container can be connected with it. With
         // `--force`, no error of the plugins prevents the removal.
         Err(error) if if_in_use == IfInUse::Force || is_invalid_configuration(&error) => {
-            runtime.warn(format!("{error}; the network is removed anyway, so stale state may remain"));
+            runtime.warn(format!("{error}; the network is removed anyway, but its links or rules may remain"));
             Report::new(name)
         }
         pruned => pruned?,
@@ -167,7 +167,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         return Err(Error::config(format!(
             "{container} was connected to network {name} while the network was being removed"
         ))
-        .with_details(format!("disconnect the container with `cnm disconnect {name} SANDBOX`, then run `cnm prune`")));
+        .with_details(format!("run `cnm disconnect {name} CONTAINER`, then `cnm prune`")));
     }
     Ok(pruned)
 }
@@ -203,7 +203,7 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
 
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let description = match connected.first() {
-        Some(Owner { container, ifname, .. }) => Some(format!("it is {container} ({ifname})")),
+        Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
         None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("it has the link {veth}")),
     };
     if let Some(description) = description {
@@ -223,6 +223,6 @@ fn refuse_running(name: &str, attachments: &[Attachment]) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::config(format!("network {name} is used by {}", Vec::from_iter(connected).join(", "))).with_details(
-        format!("disconnect them with `cnm disconnect {name} SANDBOX`, or use `cnm network rm --force {name}`"),
+        format!("disconnect them with `cnm disconnect {name} CONTAINER`, or use `cnm network rm --force {name}`"),
     ))
 }

@@ -101,7 +101,7 @@ fn network_or_advice(runtime: &Runtime, argument: &str, advice: &str) -> Result<
     }
     if runtime.cache.has_attachment_to(argument) {
         let advice =
-            "containers are connected to it; if its file is in another directory, set NETCONFPATH to that directory";
+            "containers still use this network; if its file is in another directory, set NETCONFPATH to that directory";
         return Err(Error::config(msg).with_details(advice));
     }
     if let Some(engine) = engine_containers::engine_command(argument) {

@@ -117,8 +117,9 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
         vec![chain.device_element(if is_v6 { &TO6 } else { &TO4 })]
     },
     purpose: "publish the ports of {device} on all hosts",
-    conflict: "the bridge's map element jumps to chain {other} of {networks}; find the element with \
-               `nft list table inet cnm`, and delete it",
+    conflict: "map `ingress_addresses4` or `ingress_addresses6` already sends this bridge's packets to chain {other} \
+               (used by {networks}); if no container needs that chain, delete the bridge's entry from the map \
+               (see `nft list table inet cnm`)",
 };
 
 /// Whether the host has an overlay with `ingress`.
