@@ -168,7 +168,7 @@ impl<'a> PluginChain<'a> {
         if version < Version::V0_4_0 {
             let msg = format!("network {name} cannot be checked: that needs cniVersion 0.4.0, it has {version}");
             return Err(Error::new(Code::IncompatibleVersion, msg)
-                .with_details("change cniVersion in its configuration, and connect the sandbox again"));
+                .with_details("change cniVersion in the network's file, and connect the container again"));
         }
         if self.network.disable_check {
             return Ok(false);
@@ -273,7 +273,7 @@ pub fn network_of(runtime: &Runtime, attachment: &Attachment) -> Result<NetworkC
     let current = read_directory(&runtime.config_dir)?.networks.into_iter().find(|network| network.name == *name);
     current.ok_or_else(|| {
         Error::config(format!("there is no network {name} in {}", runtime.config_dir.display()))
-            .with_details("the container's saved result has no usable configuration either; restore the network's file")
+            .with_details("restore the network's configuration file; no usable copy was saved for the container")
     })
 }
 

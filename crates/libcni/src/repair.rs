@@ -81,7 +81,7 @@ pub fn repair(
     // plugins, like `bridge`, remove such rules at the end of DEL. Other projects' main plugins do not, so skip their
     // containers.
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
-        report.not_checked = Some("another project's plugin will disconnect it".into());
+        report.not_checked = Some("the network's main plugin is not cnm's".into());
     }
     // If the container has renamed its interface, leave that interface alone, and check only the host's side. That
     // requires a veth pair that cnm has created; without one, skip the container.
@@ -238,7 +238,7 @@ fn reason_for_foreign(attachment: &Attachment) -> &'static str {
 fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Option<String>, Error> {
     let version = network.known_version()?;
     if network.disable_check {
-        return Ok(Some("the network has disableCheck".into()));
+        return Ok(Some("the network's configuration has `disableCheck`".into()));
     }
     if version >= Version::V0_4_0 {
         return Ok(None);

@@ -38,7 +38,7 @@ impl Interface {
         };
         let link = linux.link(Netns::Sandbox, &name)?;
         let link = link.ok_or_else(|| {
-            Error::internal(format!("there is no interface {ifname} in the sandbox")).with_details(
+            Error::internal(format!("there is no interface {ifname} in the container")).with_details(
                 "dhcp needs the interface that a plugin such as macvlan creates; if the interface was deleted, \
                  restart the container",
             )

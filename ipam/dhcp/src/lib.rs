@@ -100,7 +100,7 @@ fn compare_address(response: &Json, recorded: &[Ip], ifname: &str) -> Result<(),
     let msg =
         format!("dhcp: the server has changed the address of {ifname} from {} to {address}", first.address.addr());
     Err(Error::new(DRIFT, msg)
-        .with_details("the saved result has the old address; run `cnm repair`, or restart the container"))
+        .with_details("the runtime still has the old address; run `cnm repair`, or restart the container"))
 }
 
 /// Returns an attachment's current address and routes, if the DHCP server has changed them since ADD. `socket` is the

@@ -83,7 +83,9 @@ impl Renewal {
             _ if !self.lease.is_valid() => {
                 (format!("the lease of {address} has ended, and is requested again"), &self.asking)
             }
-            _ if self.lease.former.is_some() => (format!("the new lease of {address} is not applied"), &self.applying),
+            _ if self.lease.former.is_some() => {
+                (format!("the new lease of {address} is not applied to the interface"), &self.applying)
+            }
             _ => return None,
         };
         let reason = backoff.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();

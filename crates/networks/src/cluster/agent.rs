@@ -88,7 +88,7 @@ pub(crate) fn diagnose() -> String {
         );
     }
     if let Err(error) = run(&["--check"]) {
-        return format!("{error}; correct it, check it with `overlay-agent --check`, and {start}");
+        return format!("{error}; correct that error. When `overlay-agent --check` passes, {start}");
     }
     match failure_in_journal("overlay-agent.service") {
         Some(reason) => format!("it has failed: {reason}; see `journalctl -u overlay-agent`, and {start}"),

@@ -40,7 +40,7 @@ pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
 /// is unchanged.
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
-    let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("{CONFIG_FILE} is not plain TOML")))?;
+    let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("cannot parse {CONFIG_FILE}")))?;
     if new == text { Ok(()) } else { write(&new) }
 }
 

@@ -103,7 +103,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
         let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
-                "other hosts have the overlay {} with {subnet}, so a host can join only one of the two networks",
+                "other hosts have the overlay {} with {subnet}, which overlaps a subnet of {name}; no host can join \
+                 both networks",
                 other.name
             ));
         }

@@ -129,7 +129,7 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
         "host" | "none" | "null" => {
             Err("the networks host and none already exist; connect containers to them".to_owned())
         }
-        _ if IPAM_PLUGINS.contains(&text) => Err(format!("it only assigns addresses; use --ipam-driver {text}")),
+        _ if IPAM_PLUGINS.contains(&text) => Err(format!("`{text}` only assigns addresses; use --ipam-driver {text}")),
         _ if WITHOUT_INTERFACE.contains(&text) => Err(format!("{expected} that connects containers, like ptp")),
         // Leak the name, so that `Driver` can be `Copy`. A process parses only a few driver names.
         _ if Runtime::from_environment().has_plugin(text) => Ok(Driver::Plugin(text.to_owned().leak())),

@@ -53,7 +53,7 @@ struct HostRouting<'a> {
 impl HostRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     ///
-    /// The fault's message is printed after "CONTAINER may be cut off:", so it calls the container "it".
+    /// The fault's message is printed after "CONTAINER may be cut off:", so "its packets" are the container's.
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
         // `routed` is a container address whose gateway is this host. `routed.device` is the host's link with the
         // gateway address, usually the bridge.
@@ -89,11 +89,13 @@ impl HostRouting<'_> {
         let msg = match self.table.route(packet)? {
             Some(route) if route.links.contains(&device.index) => return Ok(None),
             Some(route) => format!("{} takes its packets away from {}", self.describe(packet, &route)?, device.name),
-            None => format!("{} drops the packets to it", self.table.describe_refusal(packet)?),
+            None => format!("{} drops the packets to the container", self.table.describe_refusal(packet)?),
         };
         // `describe_refusal` names a route, a policy rule, or a sysctl like `rp_filter`. A sysctl needs other advice.
         if msg.starts_with("the sysctl") {
-            return Ok(Some(Error::config(msg).with_details("change the sysctl, also in the program that has set it")));
+            return Ok(Some(
+                Error::config(msg).with_details("change the sysctl, and the file or program that sets it"),
+            ));
         }
         let ip = if subnet.addr().is_ipv6() { "ip -6" } else { "ip" };
         Ok(Some(Error::config(msg).with_details(format!(

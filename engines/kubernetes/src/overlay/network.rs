@@ -54,7 +54,10 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
 /// Returns the `host-local` address range for a `podCIDR`. The range's first address is the node's gateway.
 fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Result<Value> {
     let subnet = settings.subnets.iter().find(|subnet| subnet.contains(&pod_cidr)).with_context(|| {
-        format!("{pod_cidr}, the podCIDR of node {node}, is not in POD_SUBNETS: correct the manifest")
+        format!(
+            "{pod_cidr}, the podCIDR of node {node}, is not in POD_SUBNETS: correct that variable \
+             in cnm's DaemonSet"
+        )
     })?;
 
     let first = first_address(pod_cidr).with_context(|| {

@@ -27,8 +27,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     if let Some(driver) = own_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name)) {
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
-            "another program has replaced the plugin {driver}, so after a boot, packets for other nodes' pods can take \
-             the default route unencrypted"
+            "another program has replaced the plugin {driver} on this node; only cnm's `{driver}` keeps packets \
+             for other nodes' pods from leaking through the default route after a boot"
         );
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
@@ -36,7 +36,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     // A plugin that is missing in /opt/cni/bin is only a warning, because the runtime may search further directories.
     for name in plugin_types(&files::installed().unwrap_or_default()) {
         if !own_types.contains(&name) && !runtime.has_plugin(name) {
-            let msg = format!("{INSTALLED} names the plugin {name}, which is missing, so new pods may not start");
+            let msg =
+                format!("{INSTALLED} names the plugin {name}, whose binary was not found; new pods may not start");
             problems.push(Problem::warning(
                 msg,
                 "if you have uninstalled the program that added the plugin, delete that file; cnm writes it anew",

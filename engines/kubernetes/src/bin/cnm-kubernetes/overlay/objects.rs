@@ -76,7 +76,7 @@ pub(crate) async fn has_key(client: &Client) -> anyhow::Result<bool> {
         // Treat "forbidden" as "no key". Only the mode `overlay` needs the Secret, so in other modes the operator may
         // have deleted the Role that allows reading it.
         Err(kube::Error::Api(status)) if status.code == HTTP_FORBIDDEN => Ok(false),
-        Err(error) => Err(anyhow::anyhow!("the API does not answer: {error}")),
+        Err(error) => Err(anyhow::anyhow!("cannot read the Secret {SECRET}: {error}")),
     }
 }
 
@@ -121,7 +121,7 @@ async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Opti
         Ok(_) => log::info(format!("wrote the key of the cluster to the Secret {SECRET}")),
         // Ignore these errors: the Secret was deleted, or another node has written its key first.
         Err(kube::Error::Api(status)) if matches!(status.code, HTTP_NOT_FOUND | HTTP_CONFLICT) => {}
-        Err(error) => return Err(error).context("write the key to the Secret"),
+        Err(error) => return Err(error).context(format!("cannot write the cluster's key to the Secret {SECRET}")),
     }
     Ok(())
 }
