@@ -58,7 +58,9 @@ impl Linux {
     pub fn assign_sandbox_id(&mut self) -> Result<(), KernelError> {
         let sandbox = self.sockets.sandbox_fd()?;
         // Ignore a refusal: it means that the sandbox already has a netns ID.
-        self.sockets.send(Netns::Host, "give the sandbox an id", |batch| netns_id::assign(batch, sandbox)).map(drop)
+        self.sockets
+            .send(Netns::Host, "set the container's netns ID", |batch| netns_id::assign(batch, sandbox))
+            .map(drop)
     }
 }
 
@@ -75,7 +77,7 @@ impl Kernel for Linux {
 
     fn sandbox_id(&mut self) -> Result<Option<i32>, KernelError> {
         let sandbox = self.sockets.sandbox_fd()?;
-        netns_id::get(&mut self.sockets, sandbox, "look up the id of the sandbox's namespace")
+        netns_id::get(&mut self.sockets, sandbox, "look up the container's netns ID")
     }
 
     fn random_mac(&mut self) -> Mac {

@@ -146,7 +146,7 @@ pub(crate) fn open_rtnetlink() -> Result<Netlink, KernelError> {
 /// Returns the error for a request that needs a sandbox when no sandbox was opened.
 fn no_sandbox() -> KernelError {
     KernelError::other(
-        "enter the sandbox",
+        "enter the container's network namespace",
         "it does not exist any more; the container has probably ended, so start it again",
     )
 }

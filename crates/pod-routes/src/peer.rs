@@ -146,18 +146,21 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
     {
         return Some(Problem::critical(
             format!("node {name} has the address {address} of this node"),
-            "start each kubelet with --node-ip, and an address at which the other nodes reach it",
+            "start each kubelet with --node-ip set to an address at which the other nodes reach its node",
         ));
     }
     if let Some(subnet) = remote.pod_cidrs.iter().find(|subnet| overlaps_pod_cidr(local, subnet)) {
         return Some(Problem::critical(
             format!("the podCIDR {subnet} of node {name} overlaps this node's podCIDR"),
-            "delete one of the two nodes, and restart its kubelet",
+            "delete one of the two nodes with `kubectl delete node`, and restart its kubelet",
         ));
     }
     if tunnel_address.is_none() {
         return Some(Problem::error(
-            format!("node {name} has no address of the same IP version as {}", local.all_addresses().next()?),
+            format!(
+                "node {name} has no address of the same IP version as this node's {}",
+                local.all_addresses().next()?
+            ),
             "the first address of kubelet's --node-ip must be IPv4 on all nodes, or IPv6 on all nodes",
         ));
     }

@@ -204,7 +204,7 @@ impl Router {
         };
 
         let update = self.update_peer(name).unwrap_or_else(|error| {
-            log::warn(format!("cannot update the routes to node {name}, so all routes are compared again: {error:#}"));
+            log::warn(format!("cannot update the routes to node {name}, trying again for all nodes: {error:#}"));
             Update::NeedsFullSync
         });
         if update == Update::NeedsFullSync {
@@ -305,13 +305,15 @@ impl Router {
         problems.extend(obstacles::invalid_tunnel_address(&local));
         if mtu > largest_mtu && wiring.summary.has_tunnel {
             let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
-            problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu}")));
+            problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu} in cnm's DaemonSet")));
         }
         problems.extend(self.synchronize_entries(kernel, &wiring, &entries)?);
         match accept::synchronize(kernel, &tunnel, &wiring.summary.accepted) {
             Ok(count) => self.changes += count,
             Err(error) => problems.push(Problem::warning(
-                format!("a firewall that drops by default may cut pods off: {error:#}"),
+                format!(
+                    "cannot update cnm's accept rules; a firewall that drops by default may cut pods off: {error:#}"
+                ),
                 format!("let the firewall forward packets from and to {:?}", wiring.summary.accepted),
             )),
         }

@@ -65,7 +65,7 @@ impl LocalSettings<'_> {
             Err(reason) if self.pod_network && request.command == Command::Add => {
                 return Err(Error::new(Code::TryAgain, format!("overlay-agent does not answer: {reason}"))
                     .with_details(
-                        "other nodes would not reach the pod, so it starts only when the agent runs again; see \
+                        "the pod cannot start until the agent runs, because other nodes would not reach the pod; see \
                          `kubectl --namespace cnm get pod`, or on the node `systemctl status overlay-agent`",
                     ));
             }

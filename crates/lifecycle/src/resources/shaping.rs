@@ -127,7 +127,7 @@ fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> 
             .with_details("prevResult.interfaces lists no host interface; list bandwidth after bridge or ptp"));
     }
     let inner = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
-    let advice = "only a veth can be limited: list the plugin bandwidth after bridge or ptp";
+    let advice = "only a veth can be limited: list the `bandwidth` plugin after bridge or ptp";
     let inner = inner
         .filter(|inner| inner.parent != 0 && inner.kind == LinkKind::Veth)
         .ok_or_else(|| Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice))?;

@@ -70,7 +70,7 @@ fn unreachable_host_problem(Host { name, down, address, .. }: &Host) -> Problem 
             format!("start it; if it does not return, run: cnm cluster rm {argument}"),
         )
     } else {
-        let msg = format!("the agent of {name} is unreachable, so container changes are not exchanged with it");
+        let msg = format!("the agent of {name} is unreachable, so this host may miss container changes there");
         Problem::error(msg, "run `cnm status` on that host")
     };
     Problem { host: Some(name.clone()), ..problem }

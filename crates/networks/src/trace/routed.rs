@@ -56,7 +56,7 @@ pub(super) fn examine_output(host: &Namespace, attachment: &Attachment, output: 
     if is_flooded || is_on_same_segment(host, output, veth) {
         return None;
     }
-    let text = format!("the host routes it to {}, which does not lead to the container", output.name);
+    let text = format!("the host routes the packet to {}, which does not lead to the container", output.name);
     Some(Cause::new(CauseKind::Routing, text))
 }
 

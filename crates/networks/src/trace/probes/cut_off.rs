@@ -71,7 +71,7 @@ pub(super) fn explain(
             let reason = if is_forbidden { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
                 "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
-                 none there, because the table {reason}",
+                 no accept rules there, because the table {reason}",
                 rule.chain
             );
             advice = bypass_advice(network, rule, subnet);

@@ -60,7 +60,11 @@ async fn forget(nodes: &Nodes) -> anyhow::Result<bool> {
     for host in status.hosts.iter().filter(|host| is_stale(nodes, host)) {
         // `alive` means that a heartbeat from the host's agent has arrived recently.
         if !host.alive && ask(&Request::Remove { host: host.name.clone() }).await?.get("error").is_none() {
-            log::info(format!("forgot {} at {}: its node is deleted", host.name, host.address.ip()));
+            log::info(format!(
+                "removed host {} at {} from the overlay: its node is deleted",
+                host.name,
+                host.address.ip()
+            ));
         } else {
             is_done = false;
         }
