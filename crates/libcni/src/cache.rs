@@ -318,7 +318,7 @@ impl Cache {
                 Ok(bytes) => match Attachment::from_bytes(&bytes) {
                     Ok(attachment) => content.attachments.push(attachment),
                     Err(reason) => {
-                        let advice = "it is not a valid CNI result; delete it once its container has stopped";
+                        let advice = "the file is not a valid CNI result; delete it once its container has stopped";
                         content.invalid_files.push((file, format!("{reason}; {advice}")));
                     }
                 },

@@ -56,7 +56,10 @@ impl Policy {
         match parse_selector(&spec["podSelector"]) {
             Ok(selector) => policy.subjects.pod_labels = selector,
             Err(error) => {
-                policy.errors.push(format!("NetworkPolicy {} isolates its whole namespace: {error}", policy.title));
+                policy.errors.push(format!(
+                    "NetworkPolicy {} isolates its whole namespace: invalid podSelector: {error}",
+                    policy.title
+                ));
                 return policy;
             }
         }

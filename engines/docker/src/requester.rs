@@ -65,7 +65,9 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
     match find_candidates(network, &free_addresses(&network.name, request.subnet)?) {
         Ok(candidates) => Ok(Requester::OneOf(candidates)),
         Err(error) => {
-            eprintln!("cannot identify the starting container, so its address may change: {error}");
+            eprintln!(
+                "cannot identify the starting container, so it may not get its previous IP address back: {error}"
+            );
             Ok(Requester::Unknown)
         }
     }

@@ -99,7 +99,7 @@ fn complete(
             new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, &networks)?;
         } else if network.ipv6_enabled && new.subnets.iter().all(|new| new.subnet.addr().is_ipv4()) {
             return Err(Error::config(format!("network {} exists already, without IPv6", new.name))
-                .with_details("to join it, leave out --ipv6; otherwise choose another name")
+                .with_details("to use that network, leave out --ipv6; otherwise choose another name")
                 .into());
         }
         document.set_subnets(&new.subnets);

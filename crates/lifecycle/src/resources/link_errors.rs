@@ -38,7 +38,8 @@ pub(super) fn name_or_id_taken(session: &mut Session<'_>, spec: &LinkSpec, netwo
     }
     match (&spec.kind, &spec.parent) {
         (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) => Error::from(error).with_details(format!(
-            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, or name another master"
+            "VLAN {id} of {parent} has been moved into another namespace, or was deleted just now: try again, or \
+             change the key `master`"
         )),
         (LinkKind::Vxlan(vxlan), _) => vni_taken(session, vxlan, network, error),
         _ => Error::new(Code::TryAgain, format!("{} was created and deleted meanwhile; try again", spec.name)),
@@ -93,7 +94,7 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
         ),
         LinkKind::Dummy => (
             "internal: this kernel has no dummy interfaces".to_owned(),
-            "it needs CONFIG_DUMMY (module dummy): load it, boot another kernel, or name a master",
+            "it needs CONFIG_DUMMY (module dummy): load it, boot another kernel, or set the key `master`",
         ),
         _ => return Error::from(error),
     };
@@ -143,7 +144,7 @@ fn other_use(kind: &LinkKind, parent: &str) -> Error {
     let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
     Error::internal(format!("failed to create {kind}: {parent} has another use")).with_details(format!(
         "{parent} is in a bridge, or is already the parent of {other_kind}; if it is in a bridge, name the bridge \
-         itself in the key master; see: ip -d link show {parent}"
+         itself in the key `master`; see: ip -d link show {parent}"
     ))
 }
 
@@ -212,7 +213,7 @@ pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
 pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
     match wanted.filter(|&mtu| mtu > parent) {
         Some(mtu) => Err(Error::config(format!("invalid MTU {mtu}, must be [0, master MTU({parent})]"))
-            .with_details("lower mtu, leave it out, or raise the MTU of the master")),
+            .with_details("lower mtu in the network configuration, leave it out, or raise the MTU of the master")),
         None => Ok(()),
     }
 }

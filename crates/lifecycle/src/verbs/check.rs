@@ -135,6 +135,6 @@ fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedR
     if OwnerTag::read(&alias).is_none() || OwnerTag::foreign_links(&alias).eq(foreign.iter().map(String::as_str)) {
         return Ok(());
     }
-    Err(drift(format!("the alias of {port}"), "does not say which links another program has created")
+    Err(drift(format!("the alias of {port}"), "does not say which of the network's links another program has created")
         .with_details("traffic is not affected; `cnm repair` updates the alias"))
 }

@@ -93,7 +93,7 @@ fn create_with_context(name: &str, tap: &Tap, context: &str) -> io::Result<()> {
     let output = process::run(&Call { arguments: &arguments, ..Call::new(Path::new("ip")) });
     // An empty line resets the context. Otherwise the IPAM plugin would run in this context, too.
     fs::write(EXEC_CONTEXT, "\n")?;
-    let output = output.map_err(|error| io::Error::new(error.kind(), format!("cannot execute ip: {error}")))?;
+    let output = output.map_err(|error| io::Error::new(error.kind(), format!("cannot execute `ip`: {error}")))?;
     if output.status.success() {
         return Ok(());
     }

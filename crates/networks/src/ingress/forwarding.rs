@@ -23,7 +23,9 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
     let has_ipv6 = network.ip_subnets().iter().any(|subnet| subnet.addr().is_ipv6());
     if has_ipv6 && must_delay_ipv6_forwarding() {
         return Err(Error::new(Code::TryAgain, "IPv6 forwarding stays off until docker.service has started")
-            .with_details("otherwise Docker would not set the policy of FORWARD to DROP; wait for Docker to start"));
+            .with_details(
+                "Docker sets the FORWARD policy to DROP only if it finds forwarding off; wait for Docker to start",
+            ));
     }
     Ok(())
 }

@@ -107,7 +107,9 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
             containers.push(Container {
                 container: format!("{} ({})", endpoint.container, endpoint.ifname),
                 network: endpoint.network,
-                reasons: vec!["its runtime has saved no result in /var/lib/cni, so it was not handed over".into()],
+                reasons: vec![
+                    "its runtime has saved no result in /var/lib/cni, so cnm cannot convert its firewall rules".into(),
+                ],
             });
         }
     }
@@ -234,8 +236,11 @@ impl Successors<'_> {
                 outdated_plugins.push(plugin.name.as_str());
             }
             let converted = match plugin.kind() {
-                PluginKind::Bridge | PluginKind::Ptp => convert_masquerading(firewall, plugin, attachment)
-                    .map_err(|error| format!("its masquerading was not handed over: {error}")),
+                PluginKind::Bridge | PluginKind::Ptp => {
+                    convert_masquerading(firewall, plugin, attachment).map_err(|error| {
+                        format!("cannot convert its masquerading rules for the reference plugin: {error}")
+                    })
+                }
                 PluginKind::Portmap if ports == Ports::InCnmTables => {
                     convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
                         .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
@@ -243,7 +248,7 @@ impl Successors<'_> {
                 // CHECK of the reference plugin `firewall` fails unless it finds its own rules, and Nomad then stops
                 // the container.
                 PluginKind::Firewall => add_by_successor(self.runtime, network, plugin, &binary, attachment)
-                    .map_err(|error| format!("its firewall rules were not handed over: {error}")),
+                    .map_err(|error| format!("the reference plugin `firewall` cannot add its rules: {error}")),
                 _ => Ok(()),
             };
             reasons.extend(converted.err());
@@ -275,14 +280,14 @@ impl Successors<'_> {
                 Some(format!("it uses the plugin {name} of cnm, and there is no replaced plugin to restore"))
             }
             Successor::Removed => {
-                Some(format!("its plugin {name} is removed, and no other one is installed in its place"))
+                Some(format!("its plugin `{name}` is removed, and no other one is installed in its place"))
             }
             Successor::Unknown => None,
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dhcp => {
                 Some("the DHCP daemon of cnm renews its lease, and blocks the socket of the next daemon".into())
             }
             Successor::Foreign(_) if PluginKind::from_name(name) == PluginKind::Dnsname => {
-                Some("its names are known only to cnm-resolver".into())
+                Some("its DNS names are known only to cnm-resolver".into())
             }
             Successor::Foreign(_) => describe_own_keys(name, conf),
         }
@@ -354,7 +359,7 @@ fn convert_ports(
 ) -> Result<(), Error> {
     if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
         return Err(Error::config(format!(
-            "the reference portmap ignores {name}, so it would publish them at other addresses"
+            "the reference portmap ignores {name}, so it would publish the ports at other addresses"
         )));
     }
 

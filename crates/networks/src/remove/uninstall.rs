@@ -143,7 +143,7 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     let has_left_cluster = membership::is_member();
     if has_left_cluster && membership::leave_when_idle(runtime)?.is_none() {
         runtime.warn(
-            "overlay-agent did not run, so this host's subnets are still reserved; \
+            "overlay-agent did not run, so the cluster was not told and this host's subnets are still reserved; \
              release them on another host with: cnm cluster rm HOST",
         );
     }
@@ -152,7 +152,7 @@ pub fn clear_host(runtime: &Runtime) -> Result<Cleared, Error> {
     lifecycle::delete_stale_rules(&mut Linux::open(None)?)?;
     if !HostFirewall::new(linux::is_own_address).delete_tables()? {
         runtime.warn(
-            "table inet cnm is kept, because its chain admin has your rules; if you do not need them, run: \
+            "table inet cnm is kept, because its chain `admin` has your rules; if you do not need them, run: \
              nft delete table inet cnm",
         );
     }
@@ -188,7 +188,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     for name in stale_networks {
         // Only warn: a failure of another project's plugin must not prevent the uninstallation.
         if let Err(error) = prune::prune(runtime, &name, &PruneOptions::default()) {
-            runtime.warn(format!("{error}; the uninstallation continues, but stale state of {name} may remain"));
+            runtime
+                .warn(format!("{error}; the uninstallation continues, but stale state of network {name} may remain"));
         }
         // Delete the network's host links explicitly. With the option `ingress` (the routing mesh), GC keeps them even
         // if no container is left.

@@ -60,7 +60,8 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
 
     if let Some((attachment, error)) = broken.first() {
         let msg = format!("{}{} may be cut off: {}", describe(attachment), and_more(broken.len() - 1), error.msg);
-        let advice = format!("restore it with `cnm repair {network}`; `--dry-run` lists all differences");
+        let advice =
+            format!("restore the network setup with `cnm repair {network}`; `--dry-run` lists all differences");
         findings.add(network_problem(network, Error::config(msg).with_details(advice)));
     }
     let unchecked = unchecked_by_reason.values().sum();

@@ -35,8 +35,8 @@ pub fn of_cluster(settings: &Settings, nodes: &Nodes) -> anyhow::Result<Option<O
         return Ok(None);
     }
     settings.overlay(advertised.find_map(|advertisement| advertisement.overlay.clone())).map(Some).context(
-        "this cluster has the overlay of 0.2.0, whose settings no node has advertised yet; if no node uses the overlay \
-         any more, set MODE to vxlan",
+        "this cluster has the overlay of cnm 0.2.0, whose settings no node has advertised yet; if no node uses the \
+         overlay any more, set MODE to vxlan in cnm's manifest",
     )
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
     let Vrf { index: vrf, table } = ensure(session, config)?;
     let Some(link) = session.link(Netns::Sandbox, &config.link)? else {
         return Err(Error::internal(format!("could not get link by name {}", config.link))
-            .with_details("list vrf after the plugin that creates the interface"));
+            .with_details("list the `vrf` plugin after the plugin that creates the interface"));
     };
 
     // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If an
@@ -40,7 +40,7 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
         let master = session.kernel.link(Netns::Sandbox, &LinkName::Index(link.master))?.unwrap_or_default();
         return Err(Error::internal(format!("interface {} has already a master set: {}", config.link, master.name))
             .with_details(
-                "an interface can belong to one bridge or VRF; remove vrf, or the earlier plugin that sets the master",
+                "an interface can have only one master; remove the `vrf` plugin, or the plugin that sets this master",
             ));
     };
 
@@ -116,14 +116,14 @@ fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
     }
 
     let link = session.link(Netns::Sandbox, name)?;
-    let link = link.ok_or_else(|| Error::internal(format!("{name} was deleted; try again")))?;
+    let link = link.ok_or_else(|| Error::internal(format!("VRF {name} was deleted; try again")))?;
     let LinkKind::Vrf { table } = link.kind else {
         return Err(Error::config(format!("vrfname: {name} is not a VRF"))
-            .with_details("the sandbox already has an interface of this name: choose another vrfname"));
+            .with_details("the container already has an interface of this name: choose another vrfname"));
     };
     if config.table.is_some_and(|wanted| wanted != table) {
         return Err(Error::config(format!("VRF {name} already exist with different routing table {table}"))
-            .with_details("networks that share a VRF need the same value for the key table, or must omit it"));
+            .with_details("networks that share a VRF need the same value for the key `table`, or must omit it"));
     }
 
     if !link.up {
