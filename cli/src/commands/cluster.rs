@@ -83,7 +83,7 @@ fn read_token(argument: Option<String>) -> Result<Token, Error> {
     }
     text.parse().map_err(|reason| {
         Error::config(format!("the token is not valid: {reason}"))
-            .with_details("`cnm cluster token` prints it on a host of the cluster")
+            .with_details("to get the token, run `cnm cluster token` on a host of the cluster")
     })
 }
 

@@ -256,7 +256,8 @@ impl Directory {
             // delete Istio's file.
             _ if is_extended_copy => *earlier = network,
             _ => {
-                self.invalid_files.push((network.file, format!("an earlier file defines the network {}", network.name)))
+                let reason = format!("{} already defines the network {}", earlier.file.display(), network.name);
+                self.invalid_files.push((network.file, reason));
             }
         }
     }

@@ -145,7 +145,7 @@ pub fn lock_dns() -> Result<File, KernelError> {
 /// # Errors
 /// If another command holds the lock for more than 30 seconds.
 pub fn lock_sandbox(namespace: &File) -> Result<File, KernelError> {
-    let inode = namespace.metadata().map_err(|error| KernelError::io("read the inode of the sandbox", &error))?.ino();
+    let inode = namespace.metadata().map_err(|error| KernelError::io("stat the network namespace", &error))?.ino();
     open_and_lock(SANDBOX_LOCKS, Lock::Byte(byte_offset(inode), LockMode::Exclusive))
 }
 

@@ -349,7 +349,7 @@ pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<
     let name = &info.name;
     cni::validate_network_name(name).map_err(|_| {
         Error::config(format!("an overlay cannot have the name {name:?}"))
-            .with_details("create it again with letters a to z, digits, and after the first character also _ . -")
+            .with_details("create it again with a name of ASCII letters, digits and _ . - (none of these three first)")
     })?;
 
     network.name = Some(name.to_owned());

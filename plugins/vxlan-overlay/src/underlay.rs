@@ -62,7 +62,7 @@ impl UnderlayConf {
         if let (Some(address), Some(local)) = (address, local)
             && address != local
         {
-            return Err(conf.invalid_value("local", format!("differs from the address in underlay, {address}")));
+            return Err(conf.invalid_value("local", format!("differs from the address in `underlay`, {address}")));
         }
 
         let local = local.or(address);
@@ -276,7 +276,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
         }
     }
     if !hosts.is_empty() {
-        return Err(not_found(command, "underlay is missing, and none of the listed peers is an address of this host"));
+        return Err(not_found(command, "`underlay` is not set, and no entry of `peers` is an address of this host"));
     }
 
     if let Some(device) = host.default_link(Netns::Host).map_err(kernel_error)?

@@ -32,7 +32,7 @@ impl Parent {
         match host.default_link(netns)? {
             Some(link) => Ok(Self { name: link.name, netns }),
             None => Err(Error::internal("no default route interface found")
-                .with_details(format!("there is no default route {netns}: set master to the name of an interface"))),
+                .with_details(format!("there is no default route {netns}: set `master` to the name of an interface"))),
         }
     }
 

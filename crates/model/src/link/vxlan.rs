@@ -53,7 +53,7 @@ impl Vxlan {
         }
         if have.underlay != self.underlay {
             return Some(format!(
-                "sends by link {}, not {} (0: the routing table decides)",
+                "sends by link {}, not {} (interface indexes; 0: the routing table decides)",
                 have.underlay, self.underlay
             ));
         }

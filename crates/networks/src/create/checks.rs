@@ -58,7 +58,7 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
         let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
         if rate != 0 && burst < needed {
             let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
-                .with_details(format!("use at least {needed}, or leave it out"));
+                .with_details(format!("use at least {needed}, or leave the option out"));
             return Err(NetworkError::of_options(&[key], error));
         }
     }

@@ -127,7 +127,7 @@ impl Defaults {
             defaults.retain(|option, value| {
                 let applies = option == "encrypted" || may_differ_between_hosts(option);
                 if !applies {
-                    runtime.note(format!("{name} exists already, so it does not get {option}={value} of {FILE}"));
+                    runtime.note(format!("{name} exists already; ignoring the default {option}={value} in {FILE}"));
                 }
                 applies
             });

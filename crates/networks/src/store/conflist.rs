@@ -25,8 +25,8 @@ pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
     }
     let msg = format!("{} would be the first file, which Kubernetes uses for pods", file.display());
     Err(Error::config(msg).with_details(format!(
-        "create the network of the pods first: install a network add-on, or write its configuration to \
-         {}/10-pods.conflist",
+        "Kubernetes takes the file whose name sorts first; before this network, install a network add-on, or write the \
+         pod network's configuration to {}/10-pods.conflist",
         directory.display()
     )))
 }

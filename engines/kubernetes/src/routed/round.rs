@@ -128,7 +128,7 @@ impl RoutedNode {
         patch_node: impl AsyncFnOnce(NodePatch<'_>) -> anyhow::Result<()>,
     ) -> Vec<Problem> {
         if !self.has_nodes {
-            let msg = self.api_error.as_deref().unwrap_or("the API has not listed the nodes yet");
+            let msg = self.api_error.as_deref().unwrap_or("the Kubernetes API has not listed the nodes yet");
             return vec![Problem::critical(msg, API_ADVICE)];
         }
 

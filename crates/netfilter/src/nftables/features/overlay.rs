@@ -34,6 +34,7 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
     },
     elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
     purpose: "separate {device} from other overlays",
-    conflict: "the bridge's map element jumps to chain {other} of {networks}; find the element with \
-               `nft list table inet cnm`, and delete it",
+    conflict: "the nftables map `overlay_from` sends this bridge's packets to the wrong chain ({other}, used by \
+               {networks}); run `nft delete element inet cnm overlay_from { BRIDGE }` and try again: cnm then adds \
+               the right entry",
 };
