@@ -42,7 +42,7 @@ pub(crate) fn explain(link: Option<&Link>, netns: Netns, change: &Change, error:
         // EACCES means that IPv6 is disabled. A missing CAP_NET_ADMIN would cause EPERM.
         (EACCES, Change::AddAddress(_, address)) if address.net.addr().is_ipv6() => IPV6_DISABLED,
         (ENETUNREACH | EHOSTUNREACH, Change::AddRoute(route)) if route.gateway.is_some() => {
-            "the gateway must be in a subnet that the interface has an address of: correct the route, or the gateway, in ipam"
+            "the gateway must be in a subnet of the interface: correct the route or the gateway in `ipam`"
         }
         _ => return Error::from(error),
     };

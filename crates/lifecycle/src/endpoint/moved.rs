@@ -25,7 +25,7 @@ pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str)
     let kernel = lock.kernel();
     if kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))?.is_some() {
         return Err(Error::internal(format!(
-            "failed to move {device}: the sandbox has an interface {} already",
+            "failed to move {device}: the container has an interface {} already",
             owner.ifname
         ))
         .with_details("choose another CNI_IFNAME, or call DEL first"));

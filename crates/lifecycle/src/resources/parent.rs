@@ -29,7 +29,8 @@ pub(super) fn ensure(
                 && session.link(netns, trunk)?.is_none()
             {
                 return Err(not_found(name).with_details(format!(
-                    "ADD creates it if {trunk} exists; name another interface as master, see: ip link show"
+                    "{name} is a VLAN: ADD creates it if {trunk} exists, but {trunk} is missing; set `master` to an \
+                     interface from `ip link show`"
                 )));
             }
             link::create(session, network, spec)?

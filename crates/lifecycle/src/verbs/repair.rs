@@ -148,7 +148,7 @@ impl Attached<'_> {
             (Netns::Sandbox, None) => recorded_mac(self.interface).is_none_or(|mac| link.mac == Some(mac)),
         };
         if !is_in_sandbox {
-            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the link of this attachment")
+            return Err(drift(format!("{} in the sandbox", self.owner.ifname), "is not the interface that ADD set up")
                 .with_details("the interface or the network namespace has been replaced; restart the container"));
         }
         Ok(Some(link))

@@ -139,7 +139,10 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
 
             let subnet = accept.subnet;
             let difference = if is_forbidden && !existing.is_empty() {
-                format!("accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables")
+                format!(
+                    "accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables; \
+                     cnm must keep no rules in such a table"
+                )
             } else if existing.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")
             } else if let Some(place) = existing.iter().find_map(|index| default.find_misplacement(*index)) {

@@ -182,10 +182,10 @@ fn add_settings(
     let Attachment { args, capabilities, .. } = attachment;
     for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
         let advice = if capability == "portMappings" {
-            "to publish ports, use a network with the plugin portmap, for example one from `cnm network create NAME`"
+            "to publish ports, use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
                 .to_owned()
         } else {
-            format!("a plugin that supports it needs \"capabilities\": {}", json!({capability: true}))
+            format!("add \"capabilities\": {} to a plugin that supports it", json!({capability: true}))
         };
         runtime.warn(format!(
             "--cap: {capability} has no effect, because no plugin of network {} accepts it; {advice}",
@@ -232,7 +232,7 @@ fn add_settings(
         }
     } else if !options.aliases.is_empty() {
         let msg = format!("--alias: containers of network {} do not find each other by name", network.name);
-        return Err(Error::config(msg).with_details("add the plugin dnsname to the network, or create a new network"));
+        return Err(Error::config(msg).with_details("add the plugin `dnsname` to the network, or create a new network"));
     }
     Ok(())
 }

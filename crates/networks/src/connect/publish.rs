@@ -90,7 +90,7 @@ pub(super) fn add_ports(
     }
     if !network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == "portMappings")) {
         return Err(Error::config(format!("--publish: network {} cannot publish ports", network.name))
-            .with_details("use a network with the plugin portmap, for example one from `cnm network create NAME`"));
+            .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
 
     let mut added = mappings(attachment).to_vec();

@@ -112,8 +112,9 @@ impl FirewallUpgrade {
             }
             Decision::KeepOpen => {
                 text += &format!(
-                    "published ports stay open although ufw is active: {FILE} has got \"{ACCEPT_PUBLISHED_PORTS}\": \
-                     true\n  remove that key before you limit a port to some clients by `ufw route allow from`\n"
+                    "published ports stay open although ufw is active: the upgrade has set \
+                     \"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE}\n  \
+                     remove that key before you limit a port to some clients with `ufw route allow from`\n"
                 );
             }
             Decision::LeaveToUfw { rules, networks } => {
@@ -189,8 +190,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.decides_about(port, subnet))));
 
     let mut text = String::from(
-        "ufw has an allow-list, so it decides about all published ports from now on. Each port, also of a stopped \
-         container, needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
+        "ufw has an allow-list: it admits only some clients to containers. To respect that list, cnm leaves all \
+         published ports to ufw from now on. Each port, even of a stopped container, \
+         needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
@@ -218,8 +220,8 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
         // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the administrator has limited to
         // certain clients.
         text += &format!(
-            "network {} is nat-unprotected, and its addresses are closed now. To open a port of a container:\n  \
-             ufw route allow to ADDRESS port PORT proto tcp\n",
+            "network {} is nat-unprotected, but ufw now blocks direct connections to its containers. To open a \
+             port of a container:\n  ufw route allow to ADDRESS port PORT proto tcp\n",
             network.name
         );
     }

@@ -272,7 +272,7 @@ impl Enforcer {
         }
 
         ensure!(self.needs_pods() && self.has_all_objects(), "cnm's pod is still reading the policies and pods");
-        ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod has lost the API");
+        ensure!(!self.watch_errors.contains_key(&Kind::Policy), "cnm's pod cannot read the policies from the API");
         let sandbox = self.cluster.sandbox(link).context(
             "cnm's pod does not see the plugin's files in /run/cnm; delete cnm's pod, so that it mounts the \
              node's directory again",
@@ -341,8 +341,8 @@ impl Enforcer {
         problems.extend(self.cluster.policy_errors().map(|error| Problem::warning(error, "correct the policy")));
         if let Some(ObjectName { namespace, name }) = &self.pod_with_foreign_plugin {
             let msg = format!(
-                "another project's ptp has connected pod {namespace}/{name}; such pods start before their \
-                 NetworkPolicies hold, and can forge their address"
+                "another project's `ptp` plugin has connected pod {namespace}/{name}; such pods start before their \
+                 NetworkPolicies apply, and can forge their address"
             );
             problems.push(Problem::error(
                 msg,
