@@ -25,10 +25,10 @@ use crate::sender::find_uplink;
 use crate::session::Session;
 use crate::steps::describe_redirection;
 
-/// How long to wait for a test packet's next trace event before the packet counts as lost. The wait is short, because
+/// How long to wait for a probe's next trace event before the packet counts as lost. The wait is short, because
 /// the kernel normally processes the packet within the system call that injects it.
 const TIMEOUT: Duration = Duration::from_millis(15);
-/// How long to wait for a test packet's first trace event. The event can be late if another CPU processes the packet.
+/// How long to wait for a probe's first trace event. The event can be late if another CPU processes the packet.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the host does with a probe.
@@ -50,8 +50,8 @@ pub enum Observation {
 /// Sends probes through the host's firewalls, one after the other.
 pub struct HostProbes<'a> {
     host: &'a Namespace,
-    /// Injects the test packets. It is declared before `session`, so that Rust drops it first: the session's nftables
-    /// rules must keep test packets from leaving the host as long as the injector exists.
+    /// Injects the probes. It is declared before `session`, so that Rust drops it first: the session's nftables
+    /// rules must keep probes from leaving the host as long as the injector exists.
     injector: Injector,
     session: Session<'a>,
     /// The host's neighbour and FDB entries.
@@ -63,7 +63,7 @@ pub struct HostProbes<'a> {
 }
 
 impl<'a> HostProbes<'a> {
-    /// Installs the temporary nftables chains that report and drop the test packets on the host.
+    /// Installs the temporary nftables chains that report and drop the probes on the host.
     pub fn start(host: &'a Namespace) -> Result<Self, Error> {
         // Deleting the tracer's chains makes the kernel drop all packets that wait in an NFQUEUE.
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
@@ -152,11 +152,11 @@ impl<'a> HostProbes<'a> {
         if is_conclusive { lost } else { Ok(None) }
     }
 
-    /// Simulates a remote machine's reply to a container's test packet. `exit` has that packet's output link and its
+    /// Simulates a remote machine's reply to a container's probe. `exit` has that packet's output link and its
     /// headers after NAT. Returns why the reply does not reach the container, if it is lost.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // Send the test packet again, because its conntrack entry did not exist the first time. Firewall rules can then
+        // Send the probe again, because its conntrack entry did not exist the first time. Firewall rules can then
         // set their `ct mark` on the entry.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
@@ -213,7 +213,8 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
-        // In a rate limit's queue, the probe could outlast the tracer, and then reach a real server.
+        // In a rate limit's queue, the probe could wait until the tracer's chains are deleted. Nothing would drop it
+        // then, and it would reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
         let entrance =
             entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
@@ -260,9 +261,9 @@ impl<'a> HostProbes<'a> {
             error: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // `Untraced` blames this host for an unexplained loss, whereas `Unknown` leaves the result open. A loss between
-        // two hooks does not prove that real packets are lost. For example, an IPsec policy drops the injected reply
-        // because it is not encrypted, but would accept a real reply.
+        // A probe that was last seen at the end of a hook (`Position::Last`) was lost between two hooks. That does not
+        // prove that real packets are lost: an IPsec policy drops the injected reply because it is not encrypted, but
+        // would accept a real reply. So replace `Untraced`, which blames this host, by `Unknown`, which does not.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

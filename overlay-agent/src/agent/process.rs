@@ -30,9 +30,11 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
-    /// The plugin's latest request for each network with the option `ingress`, which the kernel does not show. In such
-    /// a network, containers that were connected before the agent's first start need an address range reserved. The
-    /// request (from CHECK or STATUS) is kept until the agent has read the containers and can reserve that range.
+    /// The plugin's latest `Admit` request (from CHECK or STATUS) for each network with the option `ingress`.
+    ///
+    /// Ingress needs this host to reserve its containers' address range. ADD could not ask for that if it ran before
+    /// the agent's first start, so the agent reserves the range once it has read the containers from the kernel. The
+    /// request is kept until then, because the kernel does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
@@ -45,7 +47,6 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads the configuration, opens the Unix socket, and starts the metrics server if one is configured.
     pub(super) async fn start(
         machine: Box<dyn Machine>,
         config_path: &Path,
@@ -81,7 +82,6 @@ impl Process {
         })
     }
 
-    /// Adds a request to [`Process::ingress_requests`], if it is an `Admit` for a network with `ingress`.
     pub(super) fn note_ingress(&mut self, request: &Request) {
         if let Request::Admit(request) = request
             && request.ingress

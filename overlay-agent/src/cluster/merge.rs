@@ -14,7 +14,6 @@ use crate::problem::{Problem, network_problem};
 
 /// What all hosts together advertise about a network.
 pub(super) struct Merged {
-    /// The tunnel addresses and endpoints of the other hosts.
     pub(super) remote: RemoteNetwork,
     /// The IP addresses of all endpoints. `None` if two endpoints have the same MAC or IP address.
     pub(super) addresses: Option<HashSet<IpAddr>>,
@@ -29,6 +28,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     let mut owners = Owners::default();
 
     owners.add(this, vni);
+    // Each host has its own copy of a network's settings, which `copy` returns.
     let own_settings = this.copy(name).map(|settings| settings.network).unwrap_or_default();
     for host in other_hosts {
         let Some(network) = host.networks.get(&vni) else { continue };
@@ -120,6 +120,7 @@ impl<'a> Owners<'a> {
             None => (loser.mac.to_string(), self.macs[&loser.mac]),
         };
 
+        // A container's first name is its id. A host's gateway endpoint has no names.
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
         let here = place(loser.host, this);
         let there = place(winner.host, this);
@@ -136,7 +137,7 @@ impl<'a> Owners<'a> {
             Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
                 "both hosts took the same part of the subnet as their host subnet while they could not reach \
                  each other. On {}, stop all containers of the network, and start them again. If the network has \
-                 `ingress`, also recreate it in between",
+                 `ingress`, also recreate the network while they are stopped",
                 place(host, this)
             ),
             _ => format!(

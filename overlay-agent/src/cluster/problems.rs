@@ -35,7 +35,8 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems.extend(nat_problems(members, &statistics));
 
     for host in members.others().filter(|host| host.record.id == Some(members.id)) {
-        // `host` may be this host at its previous address, which other hosts still gossip about for a while. So wait.
+        // Other hosts relay heartbeats from this host's previous address for a while. So `host` counts as a copy of
+        // this host only if its heartbeats keep arriving after that time.
         if members.replicas.outlives_relay_delay(host.address) {
             let msg = format!("{} has the id of this host: one is a copy of the other", host.record.name);
             let advice = "on one of them, run: systemctl stop overlay-agent; rm -r /var/lib/cni/overlay-agent; \
@@ -70,6 +71,7 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     for host in members.others() {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
+        // `public_address` is `Some` if `seeds` lists the host by the address of its NAT gateway.
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless if the host is reached through WireGuard, if some of its datagrams do arrive from the
         // advertised address (`authenticated`), or if it is a seed without networks, and so without containers.
@@ -96,8 +98,8 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
             problems.push(host_problem(&seed, format!("seed {seed}: the host name cannot be resolved"), advice));
             continue;
         };
-        // Do not report a seed that is a known member while other hosts are reachable. But always report a seed that
-        // was never seen in the cluster: a firewall may be splitting the cluster in two.
+        // Do not report a seed that has belonged to the cluster (`proven_seeds`) while other hosts are reachable. But
+        // report a seed that was never seen in the cluster: a firewall may be splitting the cluster in two.
         let is_dispensable = members.other_machines().any(|host| !members.is_unreachable(host.address))
             && members.proven_seeds.contains(&address);
         let is_removed = members.known.removed().any(|host| host.address == address);
@@ -159,14 +161,12 @@ pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &M
     })
 }
 
-/// Returns the problem that this host and another host have the same tunnel address.
 pub(super) fn same_vtep(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
     let advice =
         "give each host an address of its own, or select another one with `local` in the network configuration";
     network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
 }
 
-/// Returns the name and the address of a host, or only the address if it is no member.
 fn describe(members: &Members, ip: IpAddr) -> String {
     match members.others().find(|host| host.address.ip() == ip) {
         Some(host) => format!("{} ({ip})", host.record.name),

@@ -6,7 +6,8 @@
 //! another host.
 //!
 //! An ingress address is a virtual IP address for a remote container, from a range that only this host uses. This host
-//! DNATs connections to that address. A reply's source thus shows that it must return here, and no SNAT is needed.
+//! DNATs connections to that address, so replies have it as their source. The container's host sees from the range
+//! that a reply must go back to this host. So no SNAT is needed.
 
 mod addresses;
 mod drained;
@@ -158,7 +159,7 @@ impl RoutingMesh for Ingress {
 
             // Read the ports again, because `portmap` may have published them a moment ago.
             let addresses = BTreeSet::from_iter(container_addresses(&link));
-            let device = self.device(Some(link.master))?;
+            let device = self.link_name(Some(link.master))?;
             self.read_held_ports()?;
             if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
                 networks.insert(network.definition.name.clone());
@@ -183,7 +184,7 @@ impl RoutingMesh for Ingress {
         self.read_held_ports()?;
 
         for (vni, network) in networks.iter_mut().filter(|(vni, _)| ingress.contains_key(vni)) {
-            let device = self.device(kernel.bridge(*vni))?;
+            let device = self.link_name(kernel.bridge(*vni))?;
             let mut by_address: BTreeMap<IpAddr, Vec<IngressPort>> = BTreeMap::new();
             for &HeldPort { protocol, port, target, .. } in self.ingress_ports(device.as_deref()) {
                 let port = IngressPort { protocol: protocol.number(), port, target, closed: false };
@@ -307,7 +308,7 @@ impl Ingress {
         let mut networks = Vec::new();
         for (&vni, local) in local.iter().filter(|(vni, _)| ingress.contains_key(vni)) {
             let (Some(link), Some(remote)) = (kernel.bridge(vni), remote.get(&vni)) else { continue };
-            if let Some(device) = self.device(Some(link))? {
+            if let Some(device) = self.link_name(Some(link))? {
                 let unreachable = self.outages.unreachable(vni, remote);
                 networks.push(IngressNetwork { vni, device, link, local, remote, unreachable });
             }
@@ -315,8 +316,7 @@ impl Ingress {
         Ok(networks)
     }
 
-    /// Returns the name of the link with this index, if it exists.
-    fn device(&mut self, link: Option<u32>) -> Result<Option<String>, KernelError> {
+    fn link_name(&mut self, link: Option<u32>) -> Result<Option<String>, KernelError> {
         let Some(link) = link else { return Ok(None) };
         Ok(self.linux.link(Netns::Host, &LinkName::Index(link))?.map(|link| link.name))
     }

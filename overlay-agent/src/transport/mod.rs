@@ -350,7 +350,7 @@ impl<D: Datagrams> Worker<D> {
         message.map_or(Ok(()), |message| self.deliver(header.instance, from, &message))
     }
 
-    /// Passes a message to its chitchat instance. If this host has left the network, the message is dropped.
+    /// Passes a message to its chitchat instance. A message for a network that this host does not have is dropped.
     fn deliver(&mut self, instance: u32, from: SocketAddr, message: &[u8]) -> Result<(), Rejection> {
         let message = self.decompressor.decompress(message, MAX_MESSAGE_BYTES).map_err(|_| Rejection::Malformed)?;
         if instance == PORT_TEST {

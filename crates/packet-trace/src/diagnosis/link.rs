@@ -56,6 +56,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
             "`tc filter show dev LINK ingress` (or `egress`) lists a link's filters, and `ip link` its XDP program",
         ));
     }
+    // The packet has entered a VXLAN device, but no encapsulated packet (`is_tunnelled`) has come out.
     if is_tunnel && !last.is_tunnelled {
         let text =
             format!("the tunnel {place} sends nothing: it lacks a forwarding entry, or a route to the other host");
@@ -95,6 +96,7 @@ fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }
 
+        // A receiver (`ends[1]`) that is in no traced namespace may be on another host, behind the bridge's tunnel.
         let is_for_other_host = ends[1].is_none() && veth.master != 0;
         if is_for_other_host {
             let is_tunnel = |link: &&Link| link.master == veth.master && matches!(link.kind, LinkKind::Vxlan(_));

@@ -35,15 +35,14 @@ pub(super) use kernel::{Kernel, RemoteTables, container_address, network_name, s
 use machine::SimulatedMachine;
 use names::Names;
 
-/// The cluster key of all simulated agents.
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// Runs a test with hosts whose agents have just been started. `seed` determines which packets are lost, delayed or
-/// duplicated.
-pub(super) fn simulate(seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
+/// Runs a test with hosts whose agents have just been started. `random_seed` determines which packets are lost, delayed
+/// or duplicated.
+pub(super) fn simulate(random_seed: u64, hosts: usize, test: impl AsyncFnOnce(&mut Simulation)) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        let mut simulation = Simulation::new(seed, hosts);
+        let mut simulation = Simulation::new(random_seed, hosts);
         for host in 0..hosts {
             simulation.start(host).await;
         }
@@ -79,9 +78,9 @@ struct RunningAgent {
 }
 
 impl Simulation {
-    fn new(seed: u64, hosts: usize) -> Self {
+    fn new(random_seed: u64, hosts: usize) -> Self {
         Self {
-            lan: Lan::new(seed),
+            lan: Lan::new(random_seed),
             kernels: (0..hosts).map(Kernel::new).collect(),
             seeds: (0..hosts.min(2)).map(address).collect(),
             names: (0..hosts).map(|_| Names::default()).collect(),
