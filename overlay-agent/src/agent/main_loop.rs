@@ -44,7 +44,6 @@ const ADDRESS_NOTICE: Duration = Duration::from_secs(600);
 pub(super) enum Exit {
     /// The agent has received SIGTERM.
     Terminated,
-    /// The address of this host has changed.
     AddressChanged,
     /// This host has turned out to be behind NAT, so the agent must restart with its WireGuard address.
     BehindNat,
@@ -55,7 +54,7 @@ enum Work {
     Nothing,
     /// Advertise the published ports of this host's containers.
     LocalPorts,
-    /// Advertise the changes of local containers that these netlink notifications report.
+    /// Advertise the changes of local containers: their DNS names, and what these netlink notifications report.
     LocalEndpoints(Received),
     /// Write the kernel entries and DNS names for these changed containers of other hosts.
     RemoteEndpoints(EndpointChanges),
@@ -77,9 +76,10 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The plugin's last request, if it came from STATUS and the agent must choose this host's address ranges.
-    /// `network create` calls STATUS, and then sends [`Request::Define`]. The agent reserves the ranges at `Define`,
-    /// with the settings from the request saved here.
+    /// The network settings that the plugin has sent for CNI's STATUS, unless they fix this host's address ranges.
+    ///
+    /// `network create` calls STATUS, and then sends [`Request::Define`]. At `Define`, the agent uses these settings to
+    /// reserve address ranges for this host, so that the first ADD need not wait.
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged: BTreeSet<Problem>,
@@ -154,7 +154,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Saves the state, replaces VXLAN source addresses that this host has lost, and requests a full update.
+    /// Saves the state, replaces tunnel (VXLAN source) addresses that this host has lost, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.outside.ip();
@@ -167,8 +167,8 @@ impl<'a> Agent<'a> {
     /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a new member at once, so that it is still known after a crash. `network rm` spares an unreachable host's
-        // copy of the network if that host is a known member.
+        // Save a newly joined host at once, so that it is still known after a crash. If this agent forgot that host and
+        // could not reach it, `network rm` here would make the network count as removed on that host, too.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }

@@ -67,10 +67,11 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each local container has its FDB and neighbour entries. They are missing during ADD, or if the agent has
-    /// overwritten them in a race with ADD. [`Overlay::repair_local`] lists the changes that would restore them.
+    /// Whether each local container has its FDB and neighbour entries. They are missing during ADD, or if a container
+    /// has just moved here and the agent has overwritten them in a race with ADD.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
+        // `repair_local` only lists the changes that would restore such entries.
         self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()
     }
 }

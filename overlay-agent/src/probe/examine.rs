@@ -26,7 +26,7 @@ type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 
 /// The hosts and ports to probe for one status request.
 pub(crate) struct Plan {
-    /// The channel through which this agent asks the other agents to answer a test of their VXLAN ports.
+    /// This agent's gossip socket, through which it asks the other agents to answer a test of their VXLAN ports.
     gossip: Port,
     hosts: Vec<IpAddr>,
     targets: Targets,
@@ -87,7 +87,7 @@ impl Plan {
 
 impl Results {
     /// Adds the round-trip times, the tested ports and any new problems to `status`. Call this right after the probes,
-    /// because the latest heartbeats must show which agents ran during the probes.
+    /// because it judges by the latest heartbeats which agents ran during the probes.
     pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
         for host in &mut status.hosts {
             let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);

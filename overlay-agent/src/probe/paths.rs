@@ -50,6 +50,7 @@ struct Path {
     /// The address of the other host's agent.
     agent: SocketAddr,
     vni: Vni,
+    /// The other host's tunnel address, at which it receives VXLAN packets.
     vtep: IpAddr,
     /// The path MTU that the overlay needs, in bytes: the containers' MTU plus the VXLAN overhead.
     size: usize,
@@ -57,14 +58,12 @@ struct Path {
     gateway: Option<Destination>,
 }
 
-/// Selects whether to measure only a path's round-trip time, or also its MTU.
 #[derive(Clone, Copy)]
 enum Extent {
     RoundTrip,
     RoundTripAndMtu,
 }
 
-/// The result of a measurement.
 #[derive(Debug, Clone, Copy, Default)]
 struct Measurement {
     fault: Option<Fault>,
@@ -126,7 +125,6 @@ impl Paths {
         }
     }
 
-    /// Starts the measurements that are due.
     pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
         let now = Some(Instant::now());
         for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.due <= now) {
@@ -202,7 +200,8 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
-        // A successful small ping says nothing about the MTU, so it must not clear a known MTU fault.
+        // A successful small ping says nothing about the MTU, so it must not clear a known MTU fault. No such fault
+        // is known while `mtu_due` is `None`: the MTU was not measured since the path was added or last failed.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;

@@ -3,7 +3,8 @@
 //!
 //! The agents cannot bind the VXLAN port, because the kernel's VXLAN socket may own it. So they read the probes from a
 //! raw socket, which gets a copy of each UDP packet that has passed the firewall. A raw socket slows down all UDP
-//! traffic, so it is open only during a test. An encrypted message asks the other agent to open its raw socket.
+//! traffic, so it is open only during a test. The testing agent asks the other agent to open its raw socket by an
+//! encrypted message, which it sends through its ordinary gossip socket (the type `Port`).
 
 use std::collections::HashMap;
 use std::io;
@@ -135,7 +136,7 @@ impl Listener {
     }
 }
 
-/// Answers the probes of the tests that other hosts request, until the agent's gossip port is closed. `requests`
+/// Answers the probes of the tests that other hosts request, until the agent's gossip socket is closed. `requests`
 /// delivers the id of each test, possibly several times.
 pub(crate) async fn serve(sockets: Arc<dyn ProbeSockets>, mut requests: broadcast::Receiver<u64>) {
     let mut running: HashMap<u64, Instant> = HashMap::new();
@@ -222,7 +223,7 @@ const fn closed(address: SocketAddr) -> TestedPort {
     TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None }
 }
 
-/// The test of one port on another host.
+/// The path to one tested VXLAN port: sends the probes, and receives their responses.
 struct Path {
     socket: Box<dyn ProbeSocket>,
     address: SocketAddr,

@@ -35,9 +35,10 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) arrival: Option<&'a Link>,
     pub(crate) probe: Probe,
     pub(crate) send_error: Option<io::Error>,
+    /// The hops of the probe itself, on its way to the server.
     pub(crate) request: Vec<Hop<'a>>,
     pub(crate) reply: Vec<Hop<'a>>,
-    /// The netfilter hooks at which an ICMP error about the test packet was seen.
+    /// The hops of an ICMP error that the probe has caused.
     pub(crate) error: Vec<Hop<'a>>,
 }
 

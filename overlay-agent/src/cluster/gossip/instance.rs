@@ -1,8 +1,8 @@
 //! A gossip instance: one key-value store that the library chitchat replicates between the hosts.
 //!
 //! An agent runs several instances: one for the cluster's membership, and one per network for its endpoints. Each agent
-//! process is a chitchat "node". A node writes only its own key-value pairs (its "state"), and receives copies of all
-//! other nodes' states.
+//! process is a chitchat "node". A node writes only its own "state", a set of key-value pairs ("entries"), and receives
+//! copies of all other nodes' states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,12 +21,13 @@ use crate::transport::Port;
 /// How often the agent gossips about the cluster's membership, each time with three other hosts. These exchanges carry
 /// the heartbeats.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a network's instance exchanges its state. Changes are sent at once, so this only repairs lost messages.
+/// How often agents gossip about a network's endpoints. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the gossip library keeps deleted entries and dead nodes (agent processes that send no heartbeats).
 ///
-/// The period must be short: the list of all nodes must fit into one gossip message, and each agent restart leaves a
-/// dead node in that list for half of the period. If a host returns after the period, its whole state is sent again.
+/// The period must be short: each gossip exchange begins with a list of all nodes, which must fit into one message, and
+/// each agent restart leaves a dead node in that list for half of the period. If a host returns after the period, its
+/// whole state is sent again.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// The gossip key that a host writes at the end of each update, as a commit marker. A receiver has only part of an
 /// update if this key is missing, or if another key has a newer version.
@@ -41,7 +42,7 @@ const MAX_EXCHANGES: usize = 100;
 /// The result of [`Instance::write`], which says how the change must be sent to the other hosts.
 pub(in crate::cluster) enum Written {
     Nothing,
-    /// The whole state must be exchanged: these are the first entries of this process, or too many for one message.
+    /// A full gossip exchange is needed: the other hosts do not know this process yet, or the changes exceed a message.
     First,
     /// The changes fit into this message, which can be sent directly.
     Changes(Vec<u8>),
@@ -119,8 +120,6 @@ impl Instance {
     pub(in crate::cluster) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
-            // Start a full gossip exchange. Sending only the changes does not work if the receivers do not know this
-            // process yet, or if the changes exceed one message.
             Written::First => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
             Written::Changes(message) => hosts.for_each(|host| self.port.send(host, self.number, message.clone())),
         }
