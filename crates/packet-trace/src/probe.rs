@@ -89,7 +89,8 @@ pub(crate) struct Probe {
     /// match them all. This number tells them apart.
     ///
     /// A UDP probe is a DNS query, and stores this number in the header field ARCOUNT. The query has no
-    /// additional records, so it is valid DNS only if the number is 0.
+    /// additional records, so it is valid DNS only if the number is 0. That suffices: `cnm trace` always uses 0, and
+    /// the numbered probes of `cnm status` are dropped before they reach a server.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,

@@ -119,7 +119,7 @@ impl Dataplane {
         // Discard the pending changes of single endpoints, because this full update includes them.
         cluster.take_changes();
         self.note_complete_hosts(cluster);
-        // The networks in which this host has claimed a host subnet are known to use the agent, not EVPN.
+        // Tell `kernel` which networks this agent certainly manages, so that it may restore their firewall rules.
         self.kernel.claimed = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
@@ -150,8 +150,7 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Load-balances the ingress ports between the containers of all hosts. Until all hosts are known, the old rules
-    /// stay.
+    /// Load-balances the ingress ports between all hosts' containers. Until all hosts are known, the old rules stay.
     pub(super) fn write_ingress(&mut self, cluster: &Cluster) {
         self.is_ingress_deferred = !cluster.knows_all_hosts();
         if !self.is_ingress_deferred {

@@ -28,7 +28,6 @@ pub(super) struct Decision<'a> {
 }
 
 impl Members {
-    /// Finds the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
         let is_valid = |copy: &HostCopy<'_>| !entry.removes(&copy.network, copy.id);
@@ -49,8 +48,9 @@ impl Members {
 
 /// Chooses the definition from the hosts' `copies` if the catalog's `entry` may be stale. The criteria, in order:
 ///
-/// 1. The copy agrees with the entry, so a newcomer cannot change a network. Skipped for 0.3.0 entries (no `written`).
-/// 2. More hosts have a compatible copy.
+/// 1. The copy agrees with the entry, so a newcomer cannot change a network. This criterion is skipped if version 0.3.0
+///    has saved the entry, which then lacks the timestamp `written`.
+/// 2. More hosts have a compatible copy. Only hosts that are known to still have the overlay (`exists`) count.
 /// 3. The copy is internal, is encrypted, has a higher version, or is more complete.
 fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
     copies.sort_by_key(|HostCopy { network, .. }| {
@@ -89,7 +89,7 @@ impl Decision<'_> {
             // Another host with the current settings blocks the change in two cases:
             // - The change turns off `internal` or `encrypted`.
             // - The change would cut off that host's running containers (it has some if `links` is set).
-            //   A `network create` (`request.claim` is false) that only changes options like `internal` does not count.
+            //   ADD (`request.claim`) assumes so for any conflict, `network create` only for a `link_conflict`.
             let cuts_off = request.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {

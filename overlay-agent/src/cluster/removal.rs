@@ -51,7 +51,8 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
-        // An exemption lets a host bring back a network that the cluster has removed. A removed host loses that right.
+        // A host that was unreachable when a network was removed may bring that network back (an exemption), as may
+        // a host that still had the network. End that right for the hosts in `down`.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.
@@ -69,17 +70,16 @@ impl Cluster {
         subnets
     }
 
-    /// Handles the news that this host was removed while down. Other hosts may have taken its subnets since.
-    /// The older reservation wins, so this host re-dates its reservations to let those hosts win.
+    /// Handles the news that this host was removed while down. Other hosts may have reserved its subnets since. The
+    /// earlier reservation wins, so this host gives its own reservations a later date to let those hosts win.
     pub(super) fn accept_own_removal(&mut self) {
-        // `absent` has the records that a host advertises on behalf of other hosts. In a tombstone, `last_heartbeat` is
-        // the date of the removal.
+        // `absent` has the records that a host advertises on behalf of other hosts. In the record of a removed host
+        // (its tombstone), `last_heartbeat` is the time of the removal plus a margin, so it can be in the future.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
         let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
 
-        // Date this host's subnet reservations after any that other hosts have made since its removal. A tombstone is
-        // dated ahead, to be newer than the host's last heartbeat, so `removed` can be later than the current time.
+        // Date this host's subnet reservations after any that other hosts have made since its removal.
         let is_new_removal = self.own_removal != Some(removed);
         self.own_removal = Some(removed);
         if is_new_removal && self.claims.demote(removed.max(unix_time())) {

@@ -56,6 +56,7 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
     };
     let text = hop.namespace.print_rule(rule)?;
     let mut location = format!("chain {} of table {}: {text}", rule.chain, rule.table());
+    // `Divert` is a rule like `queue` or `synproxy`, which hands the packet to code that the trace cannot follow.
     if rule.action == Action::Divert {
         let text = format!("a rule {} takes the packet out of the trace: {location}", hop.namespace.place());
         return Ok(Cause::new(CauseKind::Unknown, text));
@@ -122,7 +123,7 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
         .with_advice("examine them with `conntrack -S`, `ipvsadm -Ln` and `ebtables-legacy -L --Lc`")
 }
 
-/// Returns the program to which a rule or policy belongs, if its table or chain shows that.
+/// Returns the program to which a rule or a chain's default policy belongs, if its table or chain shows that.
 fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
     if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
         return None;

@@ -134,8 +134,8 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // STATUS claims no host subnets (`claim` is false). Keep its `request`: if the network is created next
-            // (`Request::Define`), the agent uses the `request` to claim host subnets, so the first ADD need not wait.
+            // `network create` first runs the CNI verb STATUS, whose `request` claims nothing, and then sends
+            // `Request::Define`. Keep `request` to claim host subnets at that point, so the first ADD need not wait.
             // Host subnets that the configuration sets (`fixed_subnets`) are not claimed in advance.
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };

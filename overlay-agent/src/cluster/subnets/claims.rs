@@ -134,8 +134,8 @@ impl Claims {
         let fixed = request.fixed_subnets();
         // Release the host subnets that do not fit the configuration any more.
         claim.subnets.retain(|host_subnet, _| {
-            let division = request.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
-            division.is_some_and(|(_, prefix)| *prefix == host_subnet.prefix_len()) || fixed.contains(host_subnet)
+            let enclosing = request.host_prefixes.iter().find(|(subnet, _)| subnet.contains(host_subnet));
+            enclosing.is_some_and(|(_, prefix)| *prefix == host_subnet.prefix_len()) || fixed.contains(host_subnet)
         });
         for host_subnet in fixed {
             claim.subnets.entry(host_subnet).or_insert(Some(competition.unix_time));
@@ -155,7 +155,7 @@ impl Claims {
             let of_bridge = usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
             if let Some(host_subnet) = of_bridge.filter(|host_subnet| competition.is_free(claim, subnet, *host_subnet))
             {
-                claim.subnets.insert(host_subnet, Some(competition.next_claim_time(claim)));
+                claim.subnets.insert(host_subnet, Some(competition.next_start_time(claim)));
                 continue;
             }
 
@@ -186,8 +186,8 @@ impl Claims {
         let mut settled = Vec::new();
         for (&vni, OwnClaim { claim, .. }) in &mut self.networks {
             for (host_subnet, since) in claim.subnets.clone() {
-                let mut divided = claim.network.host_prefixes.keys().copied();
-                let Some(subnet) = divided.find(|subnet| subnet.contains(&host_subnet)) else { continue };
+                let mut subnets = claim.network.host_prefixes.keys().copied();
+                let Some(subnet) = subnets.find(|subnet| subnet.contains(&host_subnet)) else { continue };
                 let own_rank = competition.own_rank(since);
                 let ahead = competition.rival_ranks(vni, subnet, host_subnet).filter(|rank| *rank < own_rank).count();
                 let is_due = self.announced.get(&(vni, host_subnet)).is_some_and(|time| now - *time >= CLAIM_TIME);
@@ -207,7 +207,7 @@ impl Claims {
                         None => Settled::Yielded,
                     });
                 } else if since.is_none() && is_due {
-                    claim.subnets.insert(host_subnet, Some(competition.next_claim_time(claim)));
+                    claim.subnets.insert(host_subnet, Some(competition.next_start_time(claim)));
                     settled.push(Settled::Won);
                 } else {
                     continue;
@@ -334,7 +334,7 @@ impl Competition<'_> {
 
     /// Returns the start time for a new host subnet. It is later than the start times of this host's other subnets,
     /// because the gateway address is taken from the oldest subnet, and must not move.
-    fn next_claim_time(&self, claim: &Claim) -> u64 {
+    fn next_start_time(&self, claim: &Claim) -> u64 {
         claim.subnets.values().flatten().max().map_or(0, |latest| latest + 1).max(self.unix_time)
     }
 }
