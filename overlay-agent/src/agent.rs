@@ -55,7 +55,7 @@ async fn run_process(mut process: Process, state: &Path, fallback: &Path) -> any
     loop {
         match Agent::start(&mut process, &mut state, address, is_behind_nat).await?.run().await? {
             Exit::Terminated => return Ok(()),
-            // Restart with the same underlay address, but advertise the WireGuard address to the other hosts.
+            // Other hosts cannot reach `address` through the NAT, so restart and advertise the WireGuard address.
             Exit::BehindNat => is_behind_nat = true,
             Exit::AddressChanged => {
                 // Remember the old address, so that `cnm overlay` can warn about the change. No warning is needed if
@@ -102,8 +102,7 @@ async fn wait_for_address(process: &mut Process) -> Option<SocketAddr> {
 /// Waits for [`ADDRESS_INTERVAL`], or for a signal, while this host has no address. Requests are handled as follows:
 ///
 /// - A status request gets `reason` as a problem.
-/// - Any other request gets no response, which makes ADD fall back to the agent's state files. A check of a network
-///   with the option `ingress` is kept, so that the agent can reserve this host's address range later.
+/// - Any other request gets no response, which makes ADD fall back to the agent's state files.
 async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Signal> {
     let end = Instant::now() + ADDRESS_INTERVAL;
     loop {
@@ -114,6 +113,8 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
+                // Ingress needs an address range reserved for this host, and the kernel does not show which networks
+                // have that option. So keep the plugin's `Admit` requests for such networks, to reserve ranges later.
                 process.note_ingress(&pending.request);
             },
         }

@@ -144,7 +144,8 @@ fn search(namespace: &Namespace, server: IpAddr, names: &[String]) -> io::Result
         for kind in [TYPE::A, TYPE::AAAA] {
             match query(namespace, server, name, kind) {
                 Ok(answers) => addresses.extend(answers),
-                // Continue after a DNS error response: the name may exist in the next search domain.
+                // `query` reports a DNS error response as `Other`. Continue then: the name may exist in the next search
+                // domain. Also continue if the A query has found addresses, and only the AAAA query has failed.
                 Err(error) if error.kind() == io::ErrorKind::Other || !addresses.is_empty() => result = Err(error),
                 Err(error) => return Err(error),
             }

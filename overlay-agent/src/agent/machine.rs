@@ -32,7 +32,7 @@ pub(super) trait Machine {
     /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
     fn has_address(&self, address: IpAddr) -> bool;
-    /// Opens the WireGuard device. See [`Encryption::open`].
+    /// Opens the WireGuard device. `outside` is the agent's address in the underlay. See [`Encryption::open`].
     fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption;
     /// Opens the agent's UDP port, and starts the gossip. See [`Cluster::start`].
     async fn start_cluster(

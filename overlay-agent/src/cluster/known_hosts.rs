@@ -33,8 +33,8 @@ const ADVERTISED_REMOVALS: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// The saved hosts, if all had expired at the agent's start. They show that this host is not new, but was off for
-    /// 30 days.
+    /// Normally empty. If every host in the state file had expired at the agent's start, they are kept here, to show
+    /// that this host is not new, but was off for 30 days.
     pub(super) lost: Vec<KnownHost>,
 }
 
@@ -149,12 +149,12 @@ impl KnownHosts {
     /// tombstone that is contradicted: the removed host is in `alive`, or a live host still lists it as a member.
     pub(super) fn removals(&self, alive: &[&Member]) -> Vec<&KnownHost> {
         let absent = alive.iter().flat_map(|host| &host.absent).filter(|host| !host.is_removed).map(|host| host.id);
-        let advertised: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
+        let member_ids: BTreeSet<Option<HostId>> = absent.chain(alive.iter().map(|host| host.record.id)).collect();
 
         let mut removed = Vec::from_iter(self.removed());
         removed.sort_by_key(|host| Reverse(host.last_heartbeat));
         let is_needed =
-            |(rank, host): &(usize, &KnownHost)| *rank < ADVERTISED_REMOVALS || advertised.contains(&host.id);
+            |(rank, host): &(usize, &KnownHost)| *rank < ADVERTISED_REMOVALS || member_ids.contains(&host.id);
         removed.into_iter().enumerate().filter(is_needed).map(|(_, host)| host).collect()
     }
 
@@ -190,6 +190,7 @@ impl KnownHost {
     /// replaces this entry. A removed host's tombstone is kept: it must still override the outdated records that other
     /// hosts may bring back after being down.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
+        // An entry from 0.1.0-beta has no host id (`is_known_by_address`), so any host at its address replaces it.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))
     }
 }

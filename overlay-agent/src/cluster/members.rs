@@ -47,6 +47,7 @@ const REUNION_SECONDS: u32 = 10;
 /// The members of the cluster: this host, and what it knows about the other hosts.
 pub struct Members {
     pub(super) id: HostId,
+    /// `outside` is this host's underlay address. Behind NAT, the host advertises its WireGuard address instead.
     pub(super) addresses: OwnAddresses,
     pub(super) port: Port,
     pub(super) seeds: Seeds,
@@ -58,8 +59,8 @@ pub struct Members {
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(crate) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// The last settings of each network that was removed on this host. If they are compatible with the cluster's
-    /// settings, this host may change the cluster's settings by creating the network again.
+    /// The last settings of each network that was removed on this host. Users change a network by removing it and
+    /// creating it again. This host may make that change if its last settings are compatible with the cluster's.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
@@ -122,7 +123,6 @@ impl Members {
         self.gossip.read(|states| self.replicas.copy_hosts(states, generation)).await
     }
 
-    /// Sends this host's records to the other hosts.
     pub(super) async fn write(&self) {
         let written = self.gossip.write(&self.this.encode()).await;
         self.gossip.push(&written, self.others().map(|host| host.address));
@@ -156,7 +156,7 @@ impl Members {
 
         alive.iter().for_each(|host| known.add_live(host));
         for absent in alive.iter().flat_map(|host| &host.absent) {
-            // Ignore records about this host. That includes its id from before a reinstallation, which never returns.
+            // Ignore records about this host, including those with the id that it had before a reinstallation.
             let is_own = absent.id == Some(*id) || absent.is_replaced_by(this.address, &this.record.name);
             // Ignore the removal of a host that is alive again, unless it still has claims from before the removal.
             let is_back = |host: &&Member| {
@@ -221,7 +221,7 @@ impl Members {
     /// was forgotten.
     ///
     /// A previous address may still answer pings, and then never counts as down. To keep the host's containers
-    /// connected, it is forgotten only when all endpoints have arrived from the new address (`is_complete`).
+    /// connected, that address is kept until all endpoints have arrived from the new address (`is_complete`).
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();

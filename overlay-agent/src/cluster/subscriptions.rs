@@ -1,8 +1,9 @@
 //! The networks whose endpoints this host receives and advertises.
 //!
-//! Each network has its own gossip instance (a replicated key-value store), so only its hosts receive its endpoints. A
-//! host first "visits" a network: it only receives endpoints, so that its first ADD knows the used addresses. It has
-//! "joined" once the other hosts' endpoints have arrived, and may then advertise its own.
+//! An endpoint is the MAC and IP addresses of a container or gateway. Each network has its own gossip instance (a
+//! replicated key-value store), so only the network's hosts receive its endpoints. A host first "visits" a network: it
+//! only receives endpoints, so that the ADD of its first container can avoid the used addresses. The host has "joined"
+//! once the other hosts' endpoints have arrived, and may then advertise its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -47,11 +48,10 @@ pub(super) enum ReadScope {
     ChangedHosts,
 }
 
-/// The networks whose endpoints this host receives.
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether `publish` has received this host's networks. If reading them from the kernel takes longer than
-    /// [`JOIN_TIMEOUT`], the host is advertised without networks.
+    /// Whether this host's networks have been read from the kernel and passed to `publish`. The agent waits for that
+    /// before it first advertises this host, but at most for [`JOIN_TIMEOUT`].
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -241,9 +241,8 @@ impl Subscription {
     /// Requests the endpoints from some of the `missing` hosts. Sets `has_joined`, which lets this host advertise its
     /// own endpoints, when no host is missing or after [`JOIN_TIMEOUT`].
     ///
-    /// Just after the agent's start, `missing` may be empty only because no host is known yet. A network with local
-    /// containers then keeps waiting. A network that is about to get its first container does not wait, because that
-    /// would delay the ADD.
+    /// Just after the agent's start, `missing` may be empty only because no host is known yet. The agent then keeps
+    /// waiting, unless this host is a visitor: waiting would delay the ADD of its first container.
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {

@@ -1,7 +1,7 @@
 //! Remembers the local containers for which `cnm drain` was run, and which get no new ingress connections.
 //!
-//! A container is identified by the index of its link on the host. A container that is started again may have the same
-//! id and address, but gets a new link. A file in `/run` keeps the indexes while the agent is restarted.
+//! A container is identified by the link index of its host-side veth. A container that is started again may have the
+//! same id and address, but gets a new veth. A file in `/run` keeps the indexes while the agent is restarted.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +11,6 @@ use linux::Linux;
 use model::{Kernel as _, KernelError, Link, LinkName, Netns, OwnerTag};
 use system::file::{self, Access, Durability};
 
-/// The links of the drained containers.
 pub(super) struct Drained {
     path: PathBuf,
     links: BTreeSet<u32>,
@@ -29,7 +28,7 @@ impl Drained {
         self.save()
     }
 
-    /// Returns the addresses of the drained containers, each with its bridge's interface index. Forgets containers
+    /// Returns the addresses of the drained containers, each with its bridge's link index. Forgets containers
     /// whose link is deleted.
     pub(super) fn addresses(&mut self, linux: &mut Linux) -> Result<BTreeSet<(u32, IpAddr)>, KernelError> {
         let mut links = Vec::new();
@@ -55,7 +54,7 @@ impl Drained {
     }
 }
 
-/// Returns a container's addresses, each with its bridge's interface index. ADD stores the addresses in the alias of
+/// Returns a container's addresses, each with its bridge's link index. ADD stores the addresses in the alias of
 /// the host-side veth `link`.
 pub(super) fn container_addresses(link: &Link) -> impl Iterator<Item = (u32, IpAddr)> {
     OwnerTag::addresses(&link.alias).into_iter().map(|net| (link.master, net.addr()))

@@ -18,13 +18,13 @@ pub(crate) enum Rejection {
     OtherVersion,
     /// The datagram cannot be decrypted with any of this host's keys.
     WrongKey,
-    /// The datagram lacks the session id that this agent process chose at its start. That is normal for the first
-    /// datagram after a start. Otherwise it may be a recorded datagram that an attacker has sent again.
+    /// The datagram lacks this agent process's session id, which senders learn in a handshake. That is normal for the
+    /// first datagram after a start. Otherwise it may be a recorded datagram that an attacker has sent again.
     Unconfirmed,
     /// The datagram has arrived before, or is much older than the newest one.
     Replayed,
-    /// Gossip messages list the agent processes that their sender knows. This message adds so many processes that this
-    /// agent's own list would not fit into one message.
+    /// Gossip messages list the agent processes that their sender knows. The refused message names so many new
+    /// processes that this agent's own list would not fit into one message.
     TooManyProcesses,
 }
 
