@@ -1,4 +1,4 @@
-//! The types for networks and endpoints that the modules `kernel` and `cluster` pass to each other.
+//! The types that `kernel` and `cluster` exchange: networks and their endpoints (containers and hosts' gateways).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,7 +24,7 @@ pub struct LocalNetwork {
     pub definition: LinkSettings,
     /// Whether routing rules cut the containers off from other networks.
     pub is_internal: bool,
-    /// Source address of this host's VXLAN packets (VXLAN tunnel endpoint).
+    /// This host's tunnel address: the source address of its VXLAN packets.
     pub vtep: IpAddr,
     /// The endpoints on this host, including the host's own gateway.
     pub endpoints: BTreeMap<Mac, Endpoint>,

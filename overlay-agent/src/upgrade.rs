@@ -22,12 +22,12 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// Returns the address from which [`model::preferred_host_subnet`] computes the host subnet of a host that advertises
-/// no reservation. Returns `None` if that host uses no host subnet in the network.
+/// For a host without a reservation, returns the address that determines its host subnet (see
+/// [`model::preferred_host_subnet`]). Returns `None` if the host uses no host subnet in the network.
 ///
-/// 0.1.0-beta, which has no `id`, reserves nothing: it derives its host subnet from its address in every network. After
-/// an upgrade, the host keeps that subnet in each network where it has a tunnel address (`vtep`), until its next ADD
-/// makes a reservation.
+/// A host that is in the network has a tunnel address there (`vtep`), which determines its subnet. This holds even
+/// after an upgrade, until the next ADD makes a reservation. A host with 0.1.0-beta (no `id`) can enter any network
+/// without reserving a subnet, so in the other networks, its agent's `address` is used.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }

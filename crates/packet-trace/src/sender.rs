@@ -27,7 +27,7 @@ pub enum Source {
     Host(Option<IpAddr>),
     /// A container on this host, optionally with one of its addresses.
     Container(Container, Option<IpAddr>),
-    /// Another machine, which is only imitated. The test packet is injected on this host with the machine's source
+    /// Another machine, which is only imitated. The probe is injected on this host with the machine's source
     /// address, and the reply is dropped before it leaves.
     Elsewhere {
         /// The machine's address.
@@ -55,7 +55,7 @@ pub(crate) fn send_raw(
     Ok(bound.and_then(|()| socket.send_to(packet, &destination.into())).map(drop))
 }
 
-/// Injects test packets at the link where another machine's real packets would arrive.
+/// Injects probes at the link where another machine's real packets would arrive.
 pub(crate) struct Arrival<'a> {
     pub(crate) namespace: &'a Namespace,
     pub(crate) link: &'a Link,
@@ -73,7 +73,7 @@ struct Tunnel {
 }
 
 impl<'a> Arrival<'a> {
-    /// Prepares to inject test packets at the link where a real packet from `source` to `destination` would arrive.
+    /// Prepares to inject probes at the link where a real packet from `source` to `destination` would arrive.
     ///
     /// `target` is the container that has the address `destination`. `interface` names the link, if the user has chosen
     /// one.
@@ -84,7 +84,7 @@ impl<'a> Arrival<'a> {
         destination: IpAddr,
         interface: Option<&str>,
     ) -> Result<Self, Error> {
-        let at = |namespace: &'a Namespace, link, tunnel: Option<Tunnel>| {
+        let open_at = |namespace: &'a Namespace, link, tunnel: Option<Tunnel>| {
             let machine = tunnel.as_ref().map_or(source, |tunnel| tunnel.peer.ip());
             let entrance = Entrance::of_machine(namespace, &namespace.neighbour_tables()?, link, machine)?;
             Ok(Self { namespace, link, entrance, tunnel, injector: namespace.run(Injector::open)?? })
@@ -92,10 +92,10 @@ impl<'a> Arrival<'a> {
         if let Some(name) = interface {
             let link = host.routing_device(name);
             let missing = Error::config(format!("--interface: the host has no interface {name}"));
-            return at(host, link.ok_or(missing.with_details("`ip link` lists the interfaces"))?, None);
+            return open_at(host, link.ok_or(missing.with_details("`ip link` lists the interfaces"))?, None);
         }
         if let Some(tunnel) = find_tunnel(host, target, source, destination)? {
-            return at(host, find_uplink(host, tunnel.peer.ip(), tunnel.device.local)?, Some(tunnel));
+            return open_at(host, find_uplink(host, tunnel.peer.ip(), tunnel.device.local)?, Some(tunnel));
         }
 
         // Inject the probe inside the container if the container is directly on the LAN, as with macvlan. Real packets
@@ -105,9 +105,9 @@ impl<'a> Arrival<'a> {
             && let Some(route) = target.route_to(source)?
             && (host.peer_of(link).is_none() || is_bridged_to(host, link, route.gateway))
         {
-            return at(target, link, None);
+            return open_at(target, link, None);
         }
-        at(host, find_uplink(host, source, destination)?, None)
+        open_at(host, find_uplink(host, source, destination)?, None)
     }
 
     pub(crate) fn inject(&mut self, packet: &[u8]) -> Result<(), Error> {
@@ -121,15 +121,15 @@ impl<'a> Arrival<'a> {
         self.entrance.inject(&mut self.injector, &udp_packet(*peer, (device.local, device.port).into(), &data))
     }
 
-    /// Returns where `cnm trace` drops the packets that match `signature`, the byte pattern of the test packet, its
+    /// Returns where `cnm trace` drops the packets that match `signature`, the byte pattern of the probe, its
     /// reply or an ICMP error.
     ///
-    /// The test packet has another machine's source address, but that machine has not sent it. So replies and ICMP
+    /// The probe has another machine's source address, but that machine has not sent it. So replies and ICMP
     /// errors are dropped before they leave.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
         let is_answer = matches!(signature.role, Role::Reply | Role::Error);
-        // A signature matches either the plain packet or the packet wrapped in VXLAN (`is_tunnelled`). If the test
-        // packet came through a tunnel, drop only the wrapped answer.
+        // A reply that leaves through a tunnel has two signatures: plain, and then wrapped in VXLAN (`is_tunnelled`).
+        // Drop only the form in which the reply would leave this host.
         if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }

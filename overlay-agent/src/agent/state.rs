@@ -87,7 +87,7 @@ struct SavedClaim {
     host_subnets: Option<HostSubnets>,
     /// The Unix time at which the claim expires, unless the agent renews it.
     expires: u64,
-    /// The tunnel address, at which this host receives VXLAN packets, from the plugin's last accepted request.
+    /// The address at which this host receives VXLAN packets, from the last request that `save_admission` has saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel: Option<SavedTunnel>,
 }
@@ -148,7 +148,7 @@ impl StateDirectory {
         }
     }
 
-    /// Returns the VNIs of the networks whose state file `cnm network rm` has deleted, and forgets their saved state.
+    /// Returns the VNIs of the networks whose claim file `cnm network rm` has deleted, and forgets their saved state.
     pub(crate) fn removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
@@ -221,8 +221,8 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // If the write fails again, `save` records the error and writes the fallback copy. Once the error is
-            // recorded and the copy exists, try only the state directory.
+            // Use `save` if there is no fallback copy or no recorded error yet: it creates both if the write fails
+            // again. Otherwise, try only the state directory.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {
@@ -263,7 +263,7 @@ impl StateDirectory {
         })
     }
 
-    /// Whether `cnm network rm` has deleted a network's state file. If the file `id` is missing too, the whole
+    /// Whether `cnm network rm` has deleted a network's claim file. If the file `id` is missing too, the whole
     /// directory was lost, which does not mean that the network was removed.
     fn is_removed(&self, vni: Vni) -> bool {
         self.is_lost(StateFile::Claim(vni)) && !self.is_lost(StateFile::Id)
@@ -302,8 +302,7 @@ impl StateDirectory {
         }
     }
 
-    /// Writes a state file from memory to `directory`. Deletes a network's file instead if this host has released its
-    /// claim (its reservation of host subnets) in that network.
+    /// Writes a state file from memory to `directory`. Deletes the file of a claim that this host has released.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;

@@ -14,13 +14,13 @@ use super::decision::Decision;
 use super::records::Claim;
 use crate::clock::unix_time;
 
-/// How often a host raises the revision of its catalog entries, in seconds. The higher revision wins, so a host that
-/// was disconnected for longer cannot remove a network that other hosts still use.
+/// How often a host raises the revision of its catalog entries, in seconds. If a host is disconnected for longer and
+/// removes a network, the removal loses against the higher revision of the hosts that still use the network.
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
-    /// Advertises a network that was created on this host. If `network.version` is `None`, the agent was not running at
-    /// the creation. The settings were then never compared with the cluster's settings, so they do not replace those.
+    /// Advertises a network that was created on this host. A network that was created while the agent was stopped has
+    /// no `version`. Its settings were never compared with the cluster's definition, so they do not replace it.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
             self.record_creation(network.clone());
@@ -49,15 +49,15 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Writes a newly created network to the catalog. `Replace` overrides other hosts' concurrent `Join` edits.
+    /// Writes a created network to the catalog: `Join` if the name is new or the settings match, otherwise `Replace`.
     fn record_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
             None if entry.revision == 0 => Edit::Join(new),
             None => Edit::Replace(new),
             Some(current) if current.difference(&new).is_none() => {
-                // The settings are equal, but the catalog also stores the flags of `network create`, which other hosts
-                // inherit. Keep those flags, unless this host may replace them, or `new` is newer or more complete.
+                // The settings are equal, but the flags of `network create` (`creator`), which other hosts inherit, may
+                // differ. Keep the current flags, unless this host may replace them, or they are older or missing.
                 let is_better = may_replace || new.version > current.version || current.creator.is_none();
                 Edit::Join(if is_better || !current.is_from_command() { new } else { current })
             }
@@ -96,16 +96,16 @@ impl Cluster {
             let Decision { definition: Some(current), own: Some(own), entry, .. } = self.members.decide(&name) else {
                 continue;
             };
-            let is_holder =
+            let has_valid_copy =
                 own.exists() && own.network.conflict(&current).is_none() && !entry.removes(&own.network, own.id);
             let is_listed = entry.network.is_some_and(|listed| {
                 listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
             });
             // Rewrite an entry from 0.3.0 (no `written`), from a lone host (revision 0), or whose renewal is due.
-            let is_settled = entry.written.is_some_and(|Reverse(written)| {
+            let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
-            if is_holder && !(is_listed && is_settled) {
+            if has_valid_copy && !(is_listed && is_fresh) {
                 self.edit_catalog(Edit::Join(current));
             }
         }
@@ -115,7 +115,8 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
-        // A host that never met others, or was off for 30 days (`lost`), writes revision 0, so a cluster's entry wins.
+        // A host that knows no others is new, or was off so long that they all expired (`lost`). It writes revision 0,
+        // so that its entry loses against the entry of a cluster that it joins.
         let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.lost.is_empty());
         entry.apply(edit);
         if is_outsider {

@@ -147,8 +147,8 @@ impl Cluster {
 
     /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // Take the time of the last full read, and put it back only at the end. If this future is cancelled midway, the
-        // field stays `None`, which makes the next call read all hosts immediately.
+        // `checked` is the time at which all hosts were last read. It is put back only at the end, so if this future is
+        // cancelled midway, the field stays `None`, and the next call reads all hosts immediately.
         let checked = self.schedule.checked.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
         // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
         let reads_all = self.subscriptions.is_joining()
@@ -165,7 +165,7 @@ impl Cluster {
                 self.view.is_outdated = true;
                 self.schedule.remembered = None;
             }
-            // The epoch counts this agent's restarts. Other hosts prefer the state with the highest epoch.
+            // Other hosts use the state with the highest epoch (restart counter), so exceed the previous process's.
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
@@ -222,7 +222,7 @@ impl Cluster {
         self.complete_catalog();
     }
 
-    /// Schedules sending this host's reserved address ranges (claims) to the other hosts.
+    /// Schedules sending this host's claims to the other hosts.
     fn advertise_claims(&mut self) {
         self.members.this.claims = self.claims.advertised();
         self.view.is_outdated = true;
@@ -319,8 +319,7 @@ impl Cluster {
         self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
     }
 
-    /// Starts to reserve this host's address ranges (host subnets) in a network. A reservation takes a second, which
-    /// the first container's ADD would otherwise have to wait.
+    /// Starts to claim host subnets in a network. This takes a second, which would otherwise delay the first ADD.
     pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
@@ -347,7 +346,7 @@ impl Cluster {
         is_needed
     }
 
-    /// Releases the address ranges that this host has reserved in a network, after the network was removed here.
+    /// Releases this host's claim in a network, after the network was removed here.
     pub fn release(&mut self, vni: Vni) {
         self.claims.networks.remove(&vni);
         self.advertise_claims();
@@ -414,9 +413,9 @@ impl Cluster {
     /// Whether the main loop must restart and advertise the host's WireGuard address, because this host has found out
     /// that it is behind NAT. Until that restart, the host advertises nothing.
     ///
-    /// Only a host with an encrypted network switches its address. Without such a network, a firewall may block
-    /// WireGuard's port. The switch may also be needless: cloud hosts see NAT when they contact a public address, but
-    /// still reach each other directly at their private addresses.
+    /// Only a host with an encrypted network switches its address, because on other hosts, the administrator had no
+    /// reason to open WireGuard's port. The switch may also be needless: cloud hosts see NAT when they contact a
+    /// public address, but still reach each other directly at their private addresses.
     pub fn needs_wireguard_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);

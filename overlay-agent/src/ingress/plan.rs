@@ -127,7 +127,7 @@ impl Readiness {
 }
 
 /// Selects the containers with the best [`Readiness`] as the targets of a port. If no container listens on the port,
-/// they all remain targets, so that clients get "connection refused" at once.
+/// the `Closed` ones are the targets, so that clients get "connection refused" at once.
 fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) -> PortTargets {
     let mut port = PortTargets { device: device.to_owned(), ..PortTargets::default() };
     for family in Family::BOTH {
@@ -193,7 +193,7 @@ pub(super) fn ports(
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
     held.iter().for_each(|holder| by_port.entry((holder.protocol, holder.port)).or_default().push(holder));
     let holders = |port| by_port.get(&port).into_iter().flatten();
-    // If several networks publish one port, the first gets it. Networks without reachable containers come last.
+    // The loop below gives each port to its first candidate. Networks without reachable containers sort last.
     candidates.sort_by_cached_key(|(network, port, targets)| {
         let is_local = holders(*port).any(|holder| holder.ingress && holder.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)
@@ -206,7 +206,7 @@ pub(super) fn ports(
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
-        let holder = match owners.get(&port) {
+        let taken_by = match owners.get(&port) {
             Some(owner) => format!("the network {owner}, too"),
             None if holders(port).next().is_some() && holders(port).all(|holder| !holder.ingress) => {
                 "a container of this host".to_owned()
@@ -219,14 +219,14 @@ pub(super) fn ports(
         };
 
         if !targets.targets.is_empty() {
-            conflicts.entry((network.vni, network.name(), protocol, holder)).or_default().push(number);
+            conflicts.entry((network.vni, network.name(), protocol, taken_by)).or_default().push(number);
         }
     }
 
-    let problems = conflicts.into_iter().map(|((vni, name, protocol, holder), numbers)| {
+    let problems = conflicts.into_iter().map(|((vni, name, protocol, taken_by), numbers)| {
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
-        let what = format!("port {}/{protocol}{more} of this host {verb} to {holder}", numbers[0]);
+        let what = format!("port {}/{protocol}{more} of this host {verb} to {taken_by}", numbers[0]);
         let advice = "connections to this host do not reach the containers of the network; publish another port";
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });

@@ -1,8 +1,8 @@
-//! Health checks for the routing mesh: finds the published TCP ports on which local containers do not listen.
+//! Health checks for ingress ports: finds the published TCP ports on which local containers do not listen.
 //!
-//! A probe is a SYN from the gateway's address. If the container replies with SYN-ACK, the host's kernel resets the
-//! connection, so the application never sees it. A port counts as closed only if the container replies with RST. It
-//! does not count as closed if the container's firewall drops the probe or rejects it by ICMP.
+//! A probe is a SYN from this host's address in the overlay. If the container replies with SYN-ACK, the host's kernel
+//! resets the connection, so the application never sees it. A port counts as closed only if the container replies with
+//! RST, and not if the container's firewall drops the probe or rejects it by ICMP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -36,15 +36,15 @@ pub(crate) use tunnel_addresses::TunnelAddresses;
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// The end of the grace period after the agent's start. Until then, the previous agent process's entries are kept,
-    /// except for the `complete_hosts`, whose current endpoints have all arrived.
+    /// The end of the grace period after the agent's start. Until then, the entries that the previous agent process
+    /// wrote for a host are kept, unless the host is in `complete_hosts` because all its endpoints have arrived.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
     /// The tunnel addresses of each network's other hosts at the last update.
     hosts: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
-    /// The networks whose firewall rules showed another control plane, such as FRR with EVPN, at the last update.
+    /// The networks whose entries another control plane writes, such as FRR. `update` learns them from the firewall.
     foreign: Vec<Vni>,
     /// The networks that ADD or `network create` has reported to this agent. The agent is certainly their control
     /// plane, so it may restore their VXLAN filter rules after another program has flushed the firewall.

@@ -44,7 +44,7 @@ struct LanState {
     interfaces: HashMap<SocketAddr, Arc<Inbox>>,
     /// The paths that pass no packets.
     cut: HashSet<(IpAddr, IpAddr)>,
-    /// Until when the agent of a host gets no CPU time.
+    /// The hosts whose agent gets no CPU time, each with the time at which the agent runs again.
     stalled: HashMap<IpAddr, Instant>,
     /// The datagrams that were sent since `Lan::record` was called. `None` while no recording runs.
     recorded: Option<Vec<Recorded>>,
@@ -89,7 +89,8 @@ impl Lan {
         self.interface_with_tunnel(address, None)
     }
 
-    /// Returns the interface of a host with WireGuard. Behind NAT, `address` is the router's address.
+    /// Like `interface`, but also receives at the WireGuard address `tunnel`. To simulate NAT, pass the router's
+    /// address as `address`.
     pub(crate) fn interface_with_tunnel(&self, address: SocketAddr, tunnel: Option<SocketAddr>) -> Interface {
         let inbox = Arc::<Inbox>::default();
         for address in tunnel.into_iter().chain([address]) {

@@ -23,8 +23,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
 /// A host is reported as unreachable after this time without a heartbeat. It is longer than [`HEARTBEAT_TIMEOUT`], so
 /// that a busy host or a restarting agent causes no false alarm.
 pub(in crate::cluster) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a host must send heartbeats without a gap to count as steady. A steady agent has had time to answer a port
-/// test, so a missing answer means that the port is blocked.
+/// How long a host must send heartbeats without a gap to count as steady. Agents send test packets to each other's
+/// VXLAN port. A steady agent has had time to answer, so silence means a blocked port.
 const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
     /// Whether this host knows other agents, and has received the complete gossip state of each. Agents that have
-    /// written no state yet, or whose heartbeats have stopped, are not waited for.
+    /// written no state yet (`is_joining`), or whose heartbeats have stopped, are not waited for.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
@@ -111,7 +111,7 @@ impl Replicas {
         self.hosts.values().map(|replica| &replica.host)
     }
 
-    /// Returns the live hosts, except `this` host at its current or its previous address.
+    /// Returns the other live hosts. A host with the id of `this` counts only if it is a running clone of this host.
     pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
@@ -234,14 +234,14 @@ impl Replicas {
         let mut host = Member::new(address, record);
         entries(state).for_each(|(key, value)| host.decode_entry(key, value));
 
-        let mut endpoints = BTreeMap::new();
+        let mut endpoint_sources = BTreeMap::new();
         if let Some(previous) = self.hosts.remove(&address) {
             host.endpoints = previous.host.endpoints;
-            endpoints = previous.endpoints;
+            endpoint_sources = previous.endpoints;
             host.endpoints.retain(|vni, _| host.networks.contains_key(vni));
-            endpoints.retain(|vni, _| host.networks.contains_key(vni));
+            endpoint_sources.retain(|vni, _| host.networks.contains_key(vni));
         }
-        self.hosts.insert(address, Replica { host, source, endpoints });
+        self.hosts.insert(address, Replica { host, source, endpoints: endpoint_sources });
         true
     }
 
