@@ -65,7 +65,7 @@ impl NameFiles for Directory {
     }
 }
 
-/// The round-trip time to each host, by tunnel address, as written to the DNS files. The resolver uses the times to
+/// The round-trip time to each host, by tunnel address, as written to the DNS files. The DNS server uses the times to
 /// list the nearest containers first. Times of up to [`JITTER`] are omitted.
 #[derive(Default)]
 pub(crate) struct RoundTrips(BTreeMap<IpAddr, Duration>);
@@ -135,7 +135,7 @@ pub(crate) fn add_local(files: &dyn NameFiles, networks: &mut LocalNetworks) -> 
 
 /// Writes the names of the containers on other hosts to the files of the DNS server.
 ///
-/// Names that a previous process wrote stay if `keeps` returns true for the tunnel address of their host.
+/// After a restart, `remote` is incomplete. So a host's old names stay while `keeps` is true for its tunnel address.
 pub(crate) fn write_remote(
     files: &dyn NameFiles,
     networks: &LocalNetworks,

@@ -1,8 +1,11 @@
 //! Traces one connection for `cnm trace`: sends its first packet (the probe), and follows the probe and its reply.
 //!
-//! Temporary nftables chains on the host and in the containers involved (the tracer) report the packets at the
-//! beginning and end of each netfilter hook. Each such sighting is a `Hop`; it is *final* if the tracer or a firewall
-//! drops the packet there. `Diagnosis` infers from the last hop why a packet was lost.
+//! The *tracer* is a set of temporary nftables chains on the host and in the containers involved. It reports the
+//! packets at the beginning and end of each netfilter hook. Each such sighting is a `Hop`; it is *final* if the tracer
+//! or a firewall drops the packet there. `Diagnosis` infers from the last hop why a packet was lost.
+//!
+//! If the client is another machine (`Source::Elsewhere`), the probe *borrows* that machine's address as its source,
+//! and is injected at a local interface as if it had arrived there (`Arrival`).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,8 +25,8 @@ use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
 use crate::steps::{StepList, endpoint};
 
-/// How long to wait for a packet that stays inside the host. It is less than one second, because a server retransmits
-/// its SYN-ACK after that time.
+/// How long to wait for a packet that stays inside the host. After one second, a server would retransmit its SYN-ACK,
+/// and the trace would see the reply twice.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How much longer the trace waits for a packet that has left by a link. ARP and neighbour discovery take 3 seconds to
 /// give up.
@@ -117,7 +120,10 @@ impl Client<'_> {
     /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
+        // A signature is the byte pattern of one kind of packet, such as the scout (`Role::Request`) or its reply.
         let mut session = Session::new(scout.signatures());
+        // The tracer drops these packets before they leave the host or reach a socket. Only a scout that is wrapped in
+        // VXLAN passes, because the host must unwrap it before NAT can apply.
         session.watch(self.host, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,

@@ -2,8 +2,8 @@
 //! options that must be the same on all hosts), or records that the network was removed.
 //!
 //! Every host stores all entries and may write any of them. If two entries have the same name, the higher `revision`
-//! wins. Removing a network adds 1 to the revision, joining it adds 2, and replacing it adds at least 10,000. So if two
-//! hosts change an entry without seeing each other, replacing wins over joining, and joining wins over removing.
+//! wins. An `Edit` raises the revision: `Remove` by 1, `Join` (a host confirms that it has the network) by 2, and
+//! `Replace` by at least 10,000. So if two hosts edit an entry without seeing each other, the larger step wins.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,7 @@ use crate::host::HostId;
 
 /// The maximum number of removed networks that the catalog remembers. These entries do not expire with time.
 const MAX_REMOVALS: usize = 500;
-/// Seconds until a host notices that another is unreachable. A host that created a network at most this long before
-/// the removal may be missing from `Removal::exempt`, but counts as exempt.
+/// Seconds until a host notices that another is unreachable.
 const DETECTION_TIME: u64 = 2;
 
 /// The latest definition or removal of each network, by the network's name.
@@ -57,7 +56,8 @@ pub(super) enum Edit {
 }
 
 impl Entry {
-    /// Returns the settings, unless they may be stale: not from `network create`, or saved by 0.3.0 (no `written`).
+    /// Returns the definition, unless it may be outdated. That is possible if it is from a hand-written configuration
+    /// file instead of `network create`, or if cnm 0.3.0 wrote the entry (`written` is `None`).
     pub(super) fn authoritative(&self) -> Option<&OverlayDefinition> {
         self.network.as_ref().filter(|network| network.is_from_command() && self.written.is_some())
     }
@@ -69,6 +69,7 @@ impl Entry {
         // COMPAT(0.3.0): that version cannot undo a removal, so it gets no deadline. Its networks lack `created`.
         let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
         let created = network.created.unwrap_or_default();
+        // A host that created the network just before the removal may be missing from `exempt`, but counts as exempt.
         let is_concurrent = removed.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
         network.is_from_command() && created < *removed && !is_exempt
@@ -104,9 +105,9 @@ impl Catalog {
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): when a host with that version enters the cluster, its networks without `version` get
-            // the highest revision. They must not overwrite the cluster's settings, so copy only the revision. With
-            // equal revisions, this host's entry wins.
+            // COMPAT(0.3.0): when a host with cnm 0.3.0 enters the cluster, its definitions that lack the field
+            // `version` get the highest revision. They must not overwrite the cluster's definitions, so copy only the
+            // revision. With equal revisions, this host's entry wins.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned

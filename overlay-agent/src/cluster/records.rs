@@ -111,7 +111,7 @@ pub struct KnownHost {
 }
 
 impl KnownHost {
-    /// Returns the settings that the host had for the network `name` before it went down.
+    /// Returns the host's own copy of the settings of the network `name`, as it was before the host went down.
     pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
         let network = self.claims.values().find(|claim| claim.network.name == name)?.network.clone();
         Some(HostCopy { host: &self.name, id: self.id, is_down: true, network, links: None })
@@ -137,8 +137,8 @@ pub(crate) struct NetworkRecord {
     /// The random id under which the host currently gossips this network's endpoints. Receivers use it to ignore
     /// endpoints from the host's earlier agent processes.
     pub(super) generation: u64,
-    /// The virtual IPv4 addresses that stand for remote containers when the host DNATs connections to published ports.
-    /// `None` if the host does not publish the ports of the network's remote containers (the routing mesh).
+    /// Set if the host publishes the ports of remote containers (the routing mesh). The host gives
+    /// each of them a virtual address from this range, and DNATs connections to that address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -236,7 +236,7 @@ impl Member {
         with_links.chain(self.claims.values().map(|claim| &claim.network.name)).collect()
     }
 
-    /// Returns the host's settings for the network `name`.
+    /// Returns the host's own copy of the settings of the network `name`.
     pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
         let claimed = self.claims.values().map(|claim| &claim.network).find(|network| network.name == name).cloned();
         let record = self.networks.iter().find(|(_, record)| record.definition.name == name);
@@ -269,12 +269,12 @@ pub(super) struct HostCopy<'a> {
 impl HostCopy<'_> {
     /// Whether the host is known to still have the overlay: its links exist, or `network create` has created it. A
     /// hand-written configuration file, by contrast, can be deleted without notifying the agent.
+    // In a definition from before cnm 0.3.0, only `creator` shows that the overlay is from `cnm network create`.
     pub(super) const fn exists(&self) -> bool {
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))
     }
 }
 
-/// Encodes records as gossip entries whose keys begin with `prefix`.
 pub(super) fn encode(
     prefix: &str,
     records: impl IntoIterator<Item = (impl Display, impl Serialize)>,
@@ -284,7 +284,6 @@ pub(super) fn encode(
     })
 }
 
-/// Decodes a record that another host has written.
 pub(super) fn decode<T: DeserializeOwned>(value: &str) -> Option<T> {
     serde_json::from_str(value)
         .inspect_err(|error| debug!("a host has written {value:?}, which is not valid: {error}"))

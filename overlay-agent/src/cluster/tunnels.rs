@@ -4,9 +4,10 @@
 //! unique. So the host advertises its WireGuard address (`addresses.tunnel`) instead, as soon as
 //! it has an encrypted network and has detected the NAT.
 //!
-//! NAT is detected from the agents' handshakes, whose results are in the UDP port's statistics. `translated` maps a
-//! host's advertised address to the different source address of its datagrams. `public_addresses` has the addresses
-//! that other hosts see instead of this host's address. `authenticated` has the source addresses of valid datagrams.
+//! The agent's gossip socket (`port`) detects NAT in its handshakes with other agents. In `port.statistics()`:
+//! - `translated` maps a host's advertised address to the different source address of its datagrams.
+//! - `public_addresses` has the addresses that other hosts see instead of this host's address.
+//! - `authenticated` has the source addresses of valid datagrams.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -39,6 +40,7 @@ impl Members {
     /// Returns the public address under which a host is listed in `seeds`, if this host reaches it only through NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.port.statistics().translated.get(&host.address)?;
+        // Datagrams from the advertised address prove a path without NAT, unless they came through WireGuard.
         let is_direct =
             self.port.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())

@@ -25,8 +25,8 @@ impl Overlay<'_> {
 
     /// Plans the changes that make the kernel's entries for other hosts match `remote`.
     ///
-    /// `previous_hosts` are the hosts that were in the network at the last call. If `keeps` returns true for a host's
-    /// tunnel address, that host's entries stay even if they are not in `remote`.
+    /// `previous_hosts` are the hosts that were in the network at the last call. After a restart of the agent, `remote`
+    /// is incomplete at first. So a host's entries are not deleted while `keeps` returns true for its tunnel address.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
@@ -89,9 +89,11 @@ impl Overlay<'_> {
 
     /// Returns the changes that restore entries of this host's containers that the agent has deleted or replaced.
     ///
-    /// That happens if a container moves to this host, and ADD creates its entries between the agent's read and write.
+    /// That happens if a container moves to this host, and ADD creates its entries just after the agent has read the
+    /// kernel's tables. The agent then changes these entries as if they were still for a remote container.
     pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
+        // Restore the neighbour entries of local containers, which `static_ports` finds by their static FDB entries.
         for (mac, port) in self.static_ports() {
             let missing = port.addresses.iter().map(IpNet::addr).filter(|ip| local_neighbour(*ip, existing).is_none());
             changes.extend(missing.map(|ip| Change::SetLocal(self.bridge.index, Entry::Neighbour { ip, mac })));
@@ -135,7 +137,7 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
     let is_used = match current.entry {
-        // A neighbour entry without a forwarding entry is stale state of a deleted container.
+        // A neighbour entry whose MAC address is not in the bridge's FDB is unused: its container was deleted.
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };

@@ -7,10 +7,9 @@ use model::{ENCRYPTED_UNDERLAY, Vxlan};
 use crate::networks::{LinkSettings, Vni};
 use crate::problem::{Problem, network_problem};
 
-/// What is wrong with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// The host answers neither at its tunnel address nor in the overlay.
+    /// The host answers no ping, at its tunnel address or in the overlay. Perhaps a firewall drops both ICMP and VXLAN.
     Unreachable,
     /// The host is reachable, but UDP packets to its VXLAN port are lost.
     VxlanIsDropped,

@@ -1,9 +1,9 @@
 //! Probes the paths to the other hosts.
 //!
-//! There are two kinds of probe. Pings need only the kernel of the other host, so they run all the time (`paths`), and
-//! also reach hosts with version 0.1.0. A port test sends UDP packets to the other host's VXLAN port. It needs that
-//! host's agent, but no ICMP, and runs only on request, as for `cnm status` (`examine`). Both kinds report a broken
-//! path as a `Fault`.
+//! There are two kinds of probe, and both report a broken path as a `Fault`:
+//! - Pings run all the time (module `paths`). The other host's kernel answers them, whatever its agent's version.
+//! - A port test sends UDP packets to the other host's VXLAN port. It needs that host's agent, but no ICMP, and runs
+//!   only on request, as for `cnm status` (module `examine`).
 
 pub(crate) mod examine;
 mod fault;

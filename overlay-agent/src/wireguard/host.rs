@@ -18,8 +18,8 @@ pub(crate) struct Tunnel {
     pub(crate) endpoint: SocketAddr,
     /// The fingerprints of the cluster keys that the host has.
     pub(crate) keys: Vec<Fingerprint>,
-    /// The public address and port at which the advertising host sees each peer that is behind NAT. Only hosts listed
-    /// in `seeds` advertise this map. If every host did, the gossip state would grow quadratically.
+    /// The public address and port at which the advertising host sees each peer that is behind NAT. Only seeds (the
+    /// hosts that agents contact first) advertise this map. If every host did, the gossip would grow quadratically.
     #[serde(default, rename = "heard")]
     pub(crate) observed: BTreeMap<HostId, SocketAddr>,
     /// The relay through which the host reaches peers that it cannot connect to directly.
@@ -33,7 +33,7 @@ pub(crate) struct TunnelHost {
     pub(crate) id: HostId,
     pub(crate) tunnel: Tunnel,
     pub(crate) is_behind_nat: bool,
-    /// The host's public address from the setting `seeds`, if NAT maps it to a private address, as in most clouds.
+    /// The host's public address from the setting `seeds`. Set only for a seed behind NAT, as in most clouds.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
     pub(crate) has_traffic: bool,

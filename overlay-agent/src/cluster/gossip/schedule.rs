@@ -10,18 +10,17 @@ use crate::clock::ticks;
 
 /// How often the heartbeats of all hosts are checked.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the list of known hosts is updated from the live hosts.
+/// How often the live hosts' records are copied to the list of known hosts, which remembers hosts while they are down.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two writes. A write sends this host's changes to the other hosts in a gossip message.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// The minimum pause before a message with a new container address. It is short, because the container's packets get no
-/// answer until the other hosts know the address.
+/// Replaces `WRITE_INTERVAL` before a write with a new container address. It is short, because the container's packets
+/// get no answer until the other hosts know the address.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
-/// How long the agent waits before it advertises a changed container. Chained plugins add the container's names and
-/// ports in this time, so one message can carry both.
+/// How long a write is delayed after a container has changed. In this time, chained CNI plugins add the container's
+/// names and ports, so that one write can carry all these changes.
 pub(in crate::cluster) const CHAIN_TIME: Duration = Duration::from_millis(20);
 
-/// The timers for reading and writing the gossip state.
 pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
     pub(in crate::cluster) wake: Arc<Notify>,
@@ -73,7 +72,7 @@ impl Schedule {
         self.wake.notify_one();
     }
 
-    /// Delays the next gossip message so that chained plugins can finish, unless other changes are waiting to be sent.
+    /// Delays the next write so that chained plugins can finish, unless other changes are waiting to be sent.
     pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);

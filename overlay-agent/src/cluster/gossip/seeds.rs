@@ -11,15 +11,14 @@ use tokio::time::Instant;
 
 use super::instance::Instance;
 
-/// How often the agent tries to contact the hosts in the setting `seeds` that send no heartbeats.
+/// How often the agent contacts a seed that is not alive, which means that no heartbeats arrive from it.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The longest pause between two DNS lookups of a seed that does not answer.
+/// The longest pause between two DNS lookups of a seed that is not alive.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The address of each seed, or `None` if its name cannot be resolved.
 type Addresses = BTreeMap<String, Option<SocketAddr>>;
 
-/// The seeds, and the task that contacts them.
 pub(in crate::cluster) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
@@ -62,10 +61,9 @@ impl Seeds {
     }
 }
 
-/// The last known address of a seed, and the schedule of its DNS lookups.
 struct Seed {
     address: Option<SocketAddr>,
-    /// The earliest time for the next DNS lookup. A seed that answers is not looked up again.
+    /// The earliest time for the next DNS lookup. A seed is not looked up while it is alive.
     expires: Instant,
     /// The pause after the next lookup. It doubles each time, up to [`MAX_PAUSE`].
     pause: Duration,
