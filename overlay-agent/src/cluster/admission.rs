@@ -65,6 +65,7 @@ pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &
         if network.vtep == *local {
             return Err(same_vtep(*vni, &definition.name, host, *local));
         }
+        // A configured range that this host has not claimed yet is taken if `host` has its gateway in that range.
         if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
             return Err(same_subnet(request, host, *subnet));
         }
@@ -115,7 +116,7 @@ pub(super) fn decide(
     waited: Duration,
 ) -> Admission {
     match claims.host_subnets(request.vni, usage, members.id) {
-        // No container is being connected, so no free address is needed.
+        // The plugin sets `claim` only to connect a container. Other requests need no free address.
         subnets if !request.claim => Admission::Accepted(subnets),
         Some(subnets) if claims.has_free_address(request.vni, usage) => Admission::Accepted(Some(subnets)),
         // Without `host_prefixes`, the agent chooses no address range for this host, so there is nothing to wait for.

@@ -1,7 +1,7 @@
 //! Assigns an ingress address to each remote container with published ports.
 //!
-//! An ingress address is a virtual IP address for a remote container, from a range that only this host uses. This host
-//! DNATs connections to that address. A reply's source thus shows that it must return here, and no SNAT is needed.
+//! An ingress address is an alias of a remote container, from a range that only this host uses. This host DNATs
+//! connections to the alias. Replies have the alias as their source, by which they are sent back here without SNAT.
 //!
 //! Each assignment is stored as a kernel route from the ingress address to the container. A restarted agent reads these
 //! routes and keeps the assignments, so open connections survive.
@@ -16,7 +16,7 @@ use crate::networks::{IngressNetworks, Vni};
 /// A container's own address in a network.
 pub(super) type ContainerAddress = (Vni, IpAddr);
 
-/// Assigns a virtual IP address for DNAT to each remote container in `targets`, keeping the `existing` assignments.
+/// Assigns an ingress address to each remote container in `targets`, keeping the `existing` assignments.
 ///
 /// `subnets` has each network's range of such addresses. A container gets no address if that range is full.
 pub(super) fn assign(

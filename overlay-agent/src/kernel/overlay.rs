@@ -52,14 +52,14 @@ pub(super) struct Overlay<'a> {
     is_internal: bool,
 }
 
-/// Returns the VXLAN settings of a link, if cnm has created it for a network whose endpoints a control plane
-/// distributes.
+/// Returns the VXLAN settings of a link, if cnm has created the link for an overlay with a control plane.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // cnm writes the network's name into the alias of each VXLAN device that it creates.
     Owner::network_of_alias(&device.alias)?;
     // Exclude statically configured overlays, which need no control plane. If the configuration lists the hosts, the
-    // VXLAN device has `learning` on. If it lists the containers, the device's bridge port has flooding off.
+    // VXLAN device has `learning` on. If it lists the containers, the device's bridge port floods nothing.
+    // With a control plane, the port floods broadcasts and multicasts, and `local` is this host's tunnel address.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }

@@ -120,9 +120,9 @@ impl Device {
     /// Sends a packet to each peer that has a keepalive, so that the peer learns this host's current address. Switching
     /// the keepalive off (0 seconds) and on triggers the packet.
     pub(super) fn greet(&mut self, peers: &BTreeMap<PublicKey, Peer>) -> Result<(), KernelError> {
-        let connected: Vec<(PublicKey, u16)> = peers.iter().map(|(key, peer)| (*key, peer.keepalive)).collect();
-        self.set_keepalive(connected.iter().map(|(key, _)| (*key, 0)))?;
-        self.set_keepalive(connected)
+        let keepalives: Vec<(PublicKey, u16)> = peers.iter().map(|(key, peer)| (*key, peer.keepalive)).collect();
+        self.set_keepalive(keepalives.iter().map(|(key, _)| (*key, 0)))?;
+        self.set_keepalive(keepalives)
     }
 
     /// Applies `changes` to the WireGuard peers. If a peer's endpoint changes, its keepalive is switched off and on,

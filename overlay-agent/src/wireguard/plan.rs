@@ -14,7 +14,7 @@ use super::host::TunnelHost;
 use super::key::{KeyOrder, PresharedKeys};
 use crate::host::{HostId, wireguard_address};
 
-/// How long each address of a host is tried. WireGuard repeats a handshake after 5 seconds.
+/// How long each endpoint of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// How often each endpoint is tried before two hosts behind NAT use a relay. The first attempt at hole punching may
 /// fail, because a NAT router passes incoming packets only after its own host has sent packets to that peer.
@@ -50,7 +50,7 @@ pub(super) struct Planner {
 /// The attempts to connect with a host that does not answer.
 #[derive(Clone)]
 struct Attempt {
-    /// The addresses at which the host may answer.
+    /// The endpoints at which the host may answer.
     endpoints: Vec<SocketAddr>,
     /// How many attempts were made. They cycle through `endpoints`.
     count: usize,
@@ -83,7 +83,7 @@ impl Planner {
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
 
         for host in hosts {
-            // Two hosts may share several keys. Both pick the first shared key in the list of the lower-id host.
+            // Each host has a list of cluster keys. Both hosts pick the first shared key in the lower-id host's list.
             let order = if this.id < host.id { KeyOrder::ThisHost } else { KeyOrder::OtherHost };
             // Skip a host that shares no cluster key with this host, for example after a key rotation. Its WireGuard
             // peer is then removed below.
@@ -132,8 +132,8 @@ impl Planner {
         let first = Attempt { endpoints: endpoints.clone(), count: 0, time: None };
         let attempt = self.attempts.entry(host.id).or_insert_with(|| first.clone());
         let has_changed = attempt.endpoints != endpoints;
-        // Restart the count of connection attempts if the host's possible UDP addresses have changed, or if the host is
-        // connected. For a connected host behind NAT, set no address: WireGuard learns it from the host's packets.
+        // Restart the count of connection attempts if the host's possible endpoints have changed, or if the host is
+        // connected. For a connected host behind NAT, set no endpoint: WireGuard learns it from the host's packets.
         if has_changed || is_connected(peer) {
             *attempt = first;
         }

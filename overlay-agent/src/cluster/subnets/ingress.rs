@@ -1,7 +1,7 @@
 //! Computes this host's range of ingress addresses.
 //!
 //! A host DNATs load-balanced connections to an *ingress address*: an alias, from its own range, of a remote container.
-//! Replies have the alias as their source, which tells the container's host where to return them. So no SNAT is needed.
+//! Replies must return to that host to undo the DNAT. Their source, the alias, identifies it, so no SNAT is needed.
 //!
 //! The ranges of two hosts must not overlap. Each host already has a unique host subnet (its part of the overlay's
 //! subnet), so the range is derived from that subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
@@ -34,12 +34,12 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     // An ingress address consists of the fixed prefix `range`, `bits` bits with the host subnet's index, and the
     // container's index.
     let length = range.prefix_len() + bits;
-    let number = number(host_subnet) & ((1 << bits) - 1);
-    Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | number << (32 - length)), length).ok()
+    let index = prefix_bits(host_subnet) & ((1 << bits) - 1);
+    Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | index << (32 - length)), length).ok()
 }
 
 /// Returns the bits of a subnet's prefix as a number, truncated to the last 32 bits. 10.94.7.0/24 gives 0x0a5e07.
-fn number(subnet: IpNet) -> u32 {
+fn prefix_bits(subnet: IpNet) -> u32 {
     let address = match subnet.network() {
         IpAddr::V4(address) => address.to_bits().into(),
         IpAddr::V6(address) => address.to_bits(),

@@ -20,10 +20,9 @@ pub(in crate::cluster) struct Usage<'a> {
 
 /// The source in which to look up the IP addresses that containers on other hosts use.
 pub(in crate::cluster) enum ClusterAddresses<'a> {
-    /// The set of all used addresses in the network, including this host's addresses.
+    /// An index of all used addresses in the network, including this host's addresses.
     Index(&'a HashSet<IpAddr>),
-    /// Each other host's endpoints. This slower source is used while the network has no index of all addresses, for
-    /// example because two endpoints have the same address.
+    /// Each other host's endpoints. A slower fallback while there is no index, as when two endpoints share an address.
     Hosts(Vec<&'a Endpoints>),
 }
 
