@@ -49,11 +49,17 @@ impl Range {
         let start = conf.start.map(Address::from);
         let end = conf.end.map(Address::from);
         let is_inside = |address: Address| subnet.contains(&IpAddr::from(address));
-        // A start after the end gets the same message as a start outside of the subnet, as in the reference plugin.
-        if let Some(start) = start
-            && (!is_inside(start) || end.is_some_and(|end| start > end))
-        {
-            return Err(format!("RangeStart {start} not in network {subnet}"));
+        // The reference plugin says "not in network" also for a start after the end. Keep that text, and add the cause.
+        let after_end = |start: Address, end: Address| {
+            format!("RangeStart {start} not in network {subnet}: the range starts after its end, {end}")
+        };
+        if let Some(start) = start {
+            if !is_inside(start) {
+                return Err(format!("RangeStart {start} not in network {subnet}"));
+            }
+            if let Some(end) = end.filter(|end| start > *end) {
+                return Err(after_end(start, end));
+            }
         }
         let start = start.unwrap_or(first);
         if let Some(end) = end
@@ -68,7 +74,7 @@ impl Range {
         }
         let end = end.unwrap_or(last);
         if start > end {
-            return Err(format!("RangeStart {start} not in network {subnet}"));
+            return Err(after_end(start, end));
         }
 
         // Refuse an IPv6 range that contains IPv4-mapped addresses (RFC 4291, section 2.5.5.2). The reference plugin
@@ -271,7 +277,14 @@ mod tests {
             ),
             (conf("10.1.2.0/24", "10.1.3.1", "", ""), "RangeStart 10.1.3.1 not in network 10.1.2.0/24"),
             (conf("10.1.2.0/24", "", "10.1.3.1", ""), "RangeEnd 10.1.3.1 not in network 10.1.2.0/24"),
-            (conf("10.1.2.0/24", "10.1.2.9", "10.1.2.8", ""), "RangeStart 10.1.2.9 not in network 10.1.2.0/24"),
+            (
+                conf("10.1.2.0/24", "10.1.2.9", "10.1.2.8", ""),
+                "RangeStart 10.1.2.9 not in network 10.1.2.0/24: the range starts after its end, 10.1.2.8",
+            ),
+            (
+                conf("10.1.2.0/24", "10.1.2.255", "", ""),
+                "RangeStart 10.1.2.255 not in network 10.1.2.0/24: the range starts after its end, 10.1.2.254",
+            ),
             (conf("10.1.2.0/24", "fd00::1", "", ""), "RangeStart fd00::1 not in network 10.1.2.0/24"),
             (conf("10.1.2.0/24", "", "", "fd00::1"), "gateway fd00::1 is not of the family of 10.1.2.0/24"),
         ] {
