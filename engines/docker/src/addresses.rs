@@ -88,7 +88,7 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // `Plugin.Activate` runs too early to notice all of them. Disconnect the remaining old endpoints here, so that the
     // restarted containers get their addresses back.
     if let Err(error) = disconnect_ended(runtime, &network) {
-        eprintln!("cannot disconnect the stale endpoints of network {}: {error}", network.name);
+        eprintln!("cannot disconnect deleted containers from network {}: {error}", network.name);
     }
     // Docker's request does not name the container. Try to identify the container, to give it its earlier address.
     let requester = requester::identify(&network, request)?;

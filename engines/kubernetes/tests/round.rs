@@ -260,7 +260,7 @@ fn a_lost_api_is_reported_until_it_answers_again() {
 
     node.daemon.handle(Err(anyhow!("connection refused")));
     node.daemon.recheck_api(async || false).now_or_never().unwrap();
-    assert_unready(&node.run_round(), "the API is lost");
+    assert_unready(&node.run_round(), "requests to the Kubernetes API fail");
 
     node.daemon.handle(Err(anyhow!("connection refused")));
     node.daemon.recheck_api(async || true).now_or_never().unwrap();

@@ -89,7 +89,7 @@ fn complete(
 
     let has_subnets = network.ipv6_enabled || network.subnets.iter().flatten().next().is_some();
     if ipam_driver == IpamDriver::Dhcp && has_subnets {
-        return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses, of IPv4 only")
+        return Err(Error::config("--ipam-driver dhcp: the DHCP server chooses the addresses (IPv4 only)")
             .with_details("leave out --subnet and --ipv6")
             .into());
     }

@@ -37,7 +37,9 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
             || "its changes were undone; start or connect the container again".to_owned(),
             |error| format!("undoing its changes has failed: {error}"),
         );
-        return Err(Error::internal(format!("the driver was killed ({})", output.ending())).with_details(details));
+        return Err(
+            Error::internal(format!("cnm's network driver was killed ({})", output.ending())).with_details(details)
+        );
     }
     let answer: Value = parse(&output.stdout)?;
     match answer["error"].as_str() {

@@ -134,7 +134,7 @@ impl RoutedNode {
 
         let mut problems = self.connect().await.unwrap_or_else(|error| vec![critical(&error)]);
         if let Some(error) = &self.api_error {
-            let msg = format!("the API is lost, so this node does not learn of new nodes: {error}");
+            let msg = format!("requests to the Kubernetes API fail, so this node does not learn of new nodes: {error}");
             problems.push(Problem::critical(msg, API_ADVICE));
         }
         let (Some(wiring), Some(node)) = (self.router.wiring(), self.router.nodes().get(&self.settings.node)) else {

@@ -8,7 +8,7 @@ use super::with_bridge;
 /// Commands that each kill one process, with podman's error: the process that executes the plugins, the driver process
 /// that netavark has started, and netavark itself.
 const KILLED: [(&str, &str); 3] = [
-    ("kill -9 $PPID", "the driver was killed"),
+    ("kill -9 $PPID", "cnm's network driver was killed"),
     ("read -r _ _ _ pid _ </proc/$PPID/stat; kill -9 $pid", "killed by signal"),
     ("read -r _ _ _ pid _ </proc/$PPID/stat; read -r _ _ _ pid _ </proc/$pid/stat; kill -9 $pid", "EOF"),
 ];
