@@ -135,7 +135,7 @@ fn errors_say_what_to_do() {
         ("connect n s --link x", "error: --link is not supported: give the other container an --alias"),
         ("prune --all", "<NETWORK>"),
         ("prune n --keep ../x", "invalid characters in containerID"),
-        ("network create -d host x", "the networks host and none already exist"),
+        ("network create -d host x", "the networks `host` and `none` already exist"),
         ("network create -d vxlan x", "expected bridge, macvlan, ipvlan, overlay"),
         ("network create --ingress x", "error: --ingress is not supported: use -o ingress"),
         (

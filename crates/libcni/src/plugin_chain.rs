@@ -311,7 +311,7 @@ fn with_del_errors(error: Error, del_errors: &[Error]) -> Error {
     }
     let failures: Vec<String> = del_errors.iter().map(ToString::to_string).collect();
     let separator = if error.details.is_empty() { "" } else { "; " };
-    let details = format!("{}{separator}undoing it failed, too: {}", error.details, failures.join("; "));
+    let details = format!("{}{separator}the rollback failed, too: {}", error.details, failures.join("; "));
     error.with_details(details)
 }
 

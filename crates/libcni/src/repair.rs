@@ -253,7 +253,7 @@ fn prepare_check(runtime: &Runtime, network: &mut NetworkConfig) -> Result<Optio
 
 /// Adds to a CHECK error that the plugin has no REPAIR command.
 fn cannot_repair(plugin: &Plugin, difference: Error) -> Error {
-    difference.with_details(format!("the plugin {} cannot repair", plugin.name))
+    difference.with_details(format!("the plugin `{}` does not support repair", plugin.name))
 }
 
 /// Calls one plugin's REPAIR. `difference` is the error of the preceding CHECK, or `None` if that CHECK has succeeded.

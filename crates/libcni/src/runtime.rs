@@ -235,7 +235,7 @@ impl Runtime {
     pub fn readable_attachments(&self) -> Result<Option<Vec<Attachment>>, Error> {
         match self.attachments() {
             Err(error) if error.code == Code::Io && !is_root() => {
-                self.warn(format!("endpoints are not shown: {error}"));
+                self.warn(format!("containers are not shown: {error}"));
                 Ok(None)
             }
             attachments => attachments.map(Some),

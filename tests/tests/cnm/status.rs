@@ -52,7 +52,11 @@ fn status_names_the_route_or_rule_that_cuts_containers_off() {
     for (family, change, words) in [
         (0, "rule add priority 5270 lookup 52", "`default via 100.64.0.1 dev vpn table 52` (rule 5270"),
         (1, "-6 rule add priority 5270 lookup 52", "`default via fd7a::1 dev vpn table 52` (rule 5270"),
-        (0, "route add 10.80.0.0/25 via 100.64.0.1", "`10.80.0.0/25 via 100.64.0.1 dev vpn` takes its packets"),
+        (
+            0,
+            "route add 10.80.0.0/25 via 100.64.0.1",
+            "`10.80.0.0/25 via 100.64.0.1 dev vpn` takes the container's packets",
+        ),
         (0, "route add unreachable 10.80.0.0/25", "`unreachable 10.80.0.0/25` drops"),
         (0, "rule add priority 90 from 10.80.0.0/24 lookup 53", "`blackhole default table 53` (rule 90"),
         (0, &format!("rule add priority 91 iif {bridge} prohibit"), "the rule 91 (prohibit)"),
@@ -78,7 +82,7 @@ fn status_names_the_route_or_rule_that_cuts_containers_off() {
     // Add a default route through the container's veth, as ConnMan does.
     let veth = host.links().into_iter().find(|link| link.name.starts_with("veth")).unwrap().name;
     host.run(&format!("ip route prepend default dev {veth}"));
-    assert_problem(&host, "web", &format!("`default dev {veth}` sends its packets to a container"));
+    assert_problem(&host, "web", &format!("`default dev {veth}` sends outbound packets into a container's veth"));
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn supported_versions(
         return Ok(supported);
     }
 
-    let msg = format!("network {}: the plugin {} does not support cniVersion {version}", network.name, plugin.name);
+    let msg = format!("network {}: the plugin `{}` does not support cniVersion {version}", network.name, plugin.name);
     let names: Vec<&str> = supported.iter().map(|version| version.as_str()).collect();
     Err(Error::new(Code::IncompatibleVersion, msg)
         .with_details(format!("change cniVersion to one of these: {}", names.join(", "))))

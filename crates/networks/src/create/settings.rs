@@ -77,7 +77,9 @@ fn check_driver(name: &str) -> Result<(), Error> {
     let Err(expected) = parse_driver(name) else { return Ok(()) };
     // The user may have written a driver's podman name, such as `cnm-bridge`.
     let advice = match DRIVERS.iter().find(|(podman_name, _)| *podman_name == name) {
-        Some((_, driver)) => format!("use {}: its options are also for podman's {name}", driver.name()),
+        Some((_, driver)) => {
+            format!("use {}: the options under that name also apply to podman's {name}", driver.name())
+        }
         None => most_similar(name, &Driver::ALL.map(Driver::name))
             .map_or(expected, |other| format!("did you mean {other}?")),
     };

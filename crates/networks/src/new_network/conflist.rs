@@ -132,7 +132,7 @@ impl NewNetwork {
     fn check_gateway_modes(&self, options: &options::Options) -> Result<(), NetworkError> {
         for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
-                let error = Error::config(format!("{key}: the gateway mode isolated needs an internal network"));
+                let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
                 // In the message, replace the plugin's JSON key with the `-o` option that the user has typed.
                 return Err(options::name_option(error.with_details("add --internal"), &self.options, None));
             }

@@ -165,7 +165,7 @@ pub(crate) fn add_default_routes(driver: Driver, ipam: &mut Value, metric: Optio
     let routes = complete_default_routes(driver, ipam);
     let Some(metric) = metric else { return Ok(()) };
     if routes.is_empty() {
-        return Err(Error::config("option metric: the keys of the IPAM plugin have no default route").with_details(
+        return Err(Error::config("option metric: the IPAM configuration has no default route").with_details(
             "add a default route, if the plugin supports `routes`: --ipam-opt 'routes=[{\"dst\":\"0.0.0.0/0\"}]'",
         ));
     }

@@ -277,7 +277,7 @@ impl Successors<'_> {
     fn find_dependency_on_cnm(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
         match self.find(name) {
             Successor::Own => {
-                Some(format!("it uses the plugin {name} of cnm, and there is no replaced plugin to restore"))
+                Some(format!("it uses cnm's `{name}` plugin, and there is no replaced plugin to restore"))
             }
             Successor::Removed => {
                 Some(format!("its plugin `{name}` is removed, and no other one is installed in its place"))

@@ -36,7 +36,9 @@ pub(crate) fn follow(runtime: &Runtime) -> Result<Followed, Error> {
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks) {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
-            followed.removal_errors.push(error.context(format!("podman has removed the network {}, but", copy.name)));
+            followed.removal_errors.push(
+                error.context(format!("podman has removed the network {}, but cnm cannot remove its copy", copy.name)),
+            );
         }
     }
     for network in networks.into_iter().filter(|network| !is_saved(network)) {

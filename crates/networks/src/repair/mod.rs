@@ -261,7 +261,7 @@ fn repair_gateway_order(
 pub fn advice(locator: &Locator, attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, netns, args, capabilities, .. } = attachment;
     if locator.netns_state(attachment) == NetnsState::Deleted {
-        return format!("remove what is left of it: cnm prune {}", quote(network));
+        return format!("remove the deleted container's stale state: cnm prune {}", quote(network));
     }
     if firewall_settings::FirewallSettings::read().is_err() {
         return format!("correct {}, and repeat the repair", firewall_settings::FILE);

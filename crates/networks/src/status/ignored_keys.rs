@@ -58,7 +58,7 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
     let Some((attachment, keys)) = exposed.first() else { return };
     let verb = if exposed.len() == 1 { "is" } else { "are" };
     let msg = format!(
-        "{}{} {verb} not isolated: another project's plugin {} has ignored {}",
+        "{}{} {verb} not isolated: another project's plugin `{}` has ignored {}",
         describe(attachment),
         and_more(exposed.len() - 1),
         keys[0].plugin,

@@ -88,7 +88,9 @@ impl HostRouting<'_> {
         let device = routed.device;
         let msg = match self.table.route(packet)? {
             Some(route) if route.links.contains(&device.index) => return Ok(None),
-            Some(route) => format!("{} takes its packets away from {}", self.describe(packet, &route)?, device.name),
+            Some(route) => {
+                format!("{} takes the container's packets away from {}", self.describe(packet, &route)?, device.name)
+            }
             None => format!("{} drops the packets to the container", self.table.describe_refusal(packet)?),
         };
         // `describe_refusal` names a route, a policy rule, or a sysctl like `rp_filter`. A sysctl needs other advice.
@@ -134,7 +136,7 @@ impl HostRouting<'_> {
         // Detect a route that sends Internet traffic into a container's veth. Some network managers add a default route
         // to every new link. A veth counts as a container's if it is a bridge port, or if cnm has set its alias.
         if uplink.kind == LinkKind::Veth && (is_bridge(uplink.master) || OwnerTag::read(&uplink.alias).is_some()) {
-            let msg = format!("{} sends its packets to a container", self.describe(packet, &route)?);
+            let msg = format!("{} sends outbound packets into a container's veth", self.describe(packet, &route)?);
             return Ok(Some(Error::config(msg).with_details(
                 "delete the route, and let the network manager ignore the links veth* (ConnMan: \
                  NetworkInterfaceBlacklist, dhcpcd: denyinterfaces)",

@@ -79,11 +79,11 @@ fn a_wrong_value_is_not_reported_as_a_failure_to_undo() {
     {
         host.add_network("net", "1.0.0", json!([plugin]));
         let error = host.cnm_error("connect net web");
-        assert!(error.contains(key) && !error.contains("undoing"), "{error}");
+        assert!(error.contains(key) && !error.contains("rollback"), "{error}");
     }
 
     host.add_fake_plugin("first");
     host.set_fake_error("first", "DEL", "stuck");
     host.add_network("net", "1.0.0", json!([{"type": "first"}, bridge]));
-    host.assert_refuses("connect net web", "undoing it failed, too: first (DEL): stuck\n");
+    host.assert_refuses("connect net web", "the rollback failed, too: first (DEL): stuck\n");
 }

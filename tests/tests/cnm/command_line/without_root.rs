@@ -47,7 +47,7 @@ fn commands_that_only_read_files_work_without_root() {
     let json = |line: &str| -> Value {
         let output = as_nobody(&host, &format!("{line} --json"));
         assert!(output.status.success(), "{line}: {}", output.error_text());
-        let warning = "warning: endpoints are not shown: cannot read /var/lib/cni/results: Permission denied";
+        let warning = "warning: containers are not shown: cannot read /var/lib/cni/results: Permission denied";
         assert!(output.error_text().starts_with(warning), "{line}: {}", output.error_text());
         serde_json::from_str(&output.text()).unwrap()
     };

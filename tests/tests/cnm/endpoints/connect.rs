@@ -97,7 +97,7 @@ fn errors_of_del_are_printed_after_a_failed_add() {
     host.set_fake_error("second", "ADD", "cause");
     host.set_fake_error("first", "DEL", "stuck");
     let error = host.cnm_error("connect net web");
-    assert_eq!(error, "error: second (ADD): cause\n  undoing it failed, too: first (DEL): stuck\n");
+    assert_eq!(error, "error: second (ADD): cause\n  the rollback failed, too: first (DEL): stuck\n");
     let output = host.run_cnm("connect net web --json");
     let error: serde_json::Value = serde_json::from_str(&output.error_text()).unwrap();
     assert_eq!((&error["code"], &error["msg"]), (&json!(101), &json!("second (ADD): cause")));

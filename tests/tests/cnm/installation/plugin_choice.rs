@@ -190,7 +190,7 @@ fn a_container_whose_keys_were_ignored_is_reported_and_removed_completely() {
 
     host.cnm("upgrade");
     let text = failed_status(&host, "status");
-    assert!(text.contains("one (eth0) is not isolated: another project's plugin bridge has ignored icc"), "{text}");
+    assert!(text.contains("one (eth0) is not isolated: another project's plugin `bridge` has ignored icc"), "{text}");
 
     host.cnm("disconnect web one");
     assert!(!has_link(&one, "eth0"));

@@ -59,7 +59,7 @@ mod slow {
             assert_eq!(report["restored"] != json!([]), restored);
             assert_eq!(report["handedOver"], json!([{"container": "old (eth0)", "network": "plain", "reasons": []}]));
             assert_eq!(report["toRestart"][0]["container"], "named (eth0)");
-            for words in ["plugin dnsname of cnm", "bridge ignores gatewayModeIPv4", "lack CNI 1.1.0"] {
+            for words in ["cnm's `dnsname` plugin", "bridge ignores gatewayModeIPv4", "lack CNI 1.1.0"] {
                 assert!(report["toRestart"][0]["reasons"].to_string().contains(words), "{report}");
             }
             assert!(report["networksToChange"]["unused"].to_string().contains("icc"), "{report}");

@@ -124,9 +124,9 @@ fn status_agrees_with_connect_about_another_network_on_the_bridge() {
     let stale = &[CONNECT_OTHER, "ip -netns first link del eth0"][..];
     let cases = [
         ("bridge", &nat, &nat, connected, None),
-        ("bridge", &nat, &routed, connected, Some("applies another mode")),
+        ("bridge", &nat, &routed, connected, Some("applies another gateway mode")),
         ("bridge", &nat, &routed, stale, None),
-        ("bridge", &json!({"icc": false}), &json!({"internal": true}), connected, Some("isolates it in another way")),
+        ("bridge", &json!({"icc": false}), &json!({"internal": true}), connected, Some("has other isolation settings")),
         ("bridge", &json!({"ipMasq": true}), &outbound, connected, Some("of other")),
         ("vxlan-overlay", &json!({}), &json!({}), connected, Some("already exists but belongs to")),
     ];

@@ -151,5 +151,5 @@ fn before_cni_1_1_0_status_checks_the_versions_of_the_plugins() {
     assert!(host.cnm("status net").contains("net is ready (the plugins exist and support CNI 1.0.0"));
     assert_eq!(host.plugin_calls(), ["00-first-VERSION", "01-second-VERSION"]);
     host.add_fake_network("0.3.1");
-    assert!(host.cnm_error("status net").contains("network net: the plugin first does not support cniVersion 0.3.1"));
+    assert!(host.cnm_error("status net").contains("network net: the plugin `first` does not support cniVersion 0.3.1"));
 }

@@ -152,7 +152,7 @@ fn a_container_without_interface_or_namespace_is_named_with_the_command_that_hel
     assert!(error.starts_with("error: 2 of 3 connections cannot be repaired\n"), "{error}");
     assert!(error.contains("web: eth0 of three repaired\n"), "{error}");
     assert!(error.contains("web: eth0 of two cannot be repaired\n  its network namespace was deleted\n"), "{error}");
-    assert!(error.contains("remove what is left of it: cnm prune web\n"), "{error}");
+    assert!(error.contains("remove the deleted container's stale state: cnm prune web\n"), "{error}");
     let command = error.split("connect it again: cnm ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
     assert!(command.starts_with("connect web one --ifname eth0 "), "{error}");
     host.cnm("prune web");
@@ -171,7 +171,7 @@ fn other_plugins_are_called_only_with_the_commands_that_they_know() {
     assert_eq!(host.cnm("repair"), "1 connection is intact\n");
     host.set_fake_error("second", "CHECK", "a rule is missing");
     let error = host.cnm_error("repair net");
-    let reason = "second (CHECK): a rule is missing; the plugin second cannot repair\n";
+    let reason = "second (CHECK): a rule is missing; the plugin `second` does not support repair\n";
     assert!(error.contains(reason), "{error}");
     assert!(!host.plugin_calls().concat().contains("REPAIR"));
     assert!(host.cnm_error("repair nat").contains("there is no network nat"));
@@ -284,7 +284,7 @@ fn the_failure_of_one_plugin_does_not_stop_the_later_ones() {
     let _server = one.echo_on(80);
 
     host.run("nft flush ruleset");
-    assert!(host.cnm_error("repair").contains("the plugin second cannot repair"));
+    assert!(host.cnm_error("repair").contains("the plugin `second` does not support repair"));
     eventually("the port is published", || outside.query_tcp((PUBLISHED, 8080)).ok_or("no answer".into()));
 
     // Without its interface, the container's port must stay free.

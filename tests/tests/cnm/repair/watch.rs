@@ -319,7 +319,10 @@ fn the_host_joins_and_leaves_the_overlays_of_podman() {
     host.cnm("sandbox create one");
     host.cnm("connect shop one");
     host.run(&format!("rm {FILE}"));
-    watcher.wait_for("trying again: podman has removed the network shop, but: network shop is used by one");
+    watcher.wait_for(
+        "trying again: podman has removed the network shop, but cnm cannot remove its copy: \
+         network shop is used by one",
+    );
     host.run("ip link show vx96");
     host.cnm("disconnect shop one");
     wait_for_link(false);

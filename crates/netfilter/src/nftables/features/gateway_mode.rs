@@ -116,7 +116,8 @@ const fn kind(
         rules,
         elements,
         purpose: "limit connections to {device}",
-        conflict: "chain {other} of {networks} applies another mode; \"gatewayModeIPv4\" and \"gatewayModeIPv6\" must \
-                   be the same for all networks on a bridge, and cannot change while containers are connected",
+        conflict: "chain {other} of {networks} applies another gateway mode; \"gatewayModeIPv4\" and \
+                   \"gatewayModeIPv6\" must be the same for all networks on a bridge, and cannot change while \
+                   containers are connected",
     }
 }

@@ -54,7 +54,7 @@ const fn kind(prefix: &'static str, rules: fn(&SharedChain) -> Vec<Rule>) -> Cha
         rules,
         elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
         purpose: "isolate {device}",
-        conflict: "chain {other} of {networks} isolates it in another way; \"internal\" and \"icc\" must be the same \
+        conflict: "chain {other} of {networks} has other isolation settings; \"internal\" and \"icc\" must be the same \
                    for all networks on a bridge, and cannot change while containers are connected",
     }
 }
