@@ -227,9 +227,9 @@ impl FakeKernel {
     pub(crate) fn ns_id(&self, netns: Netns) -> Result<NsId, KernelError> {
         match netns {
             Netns::Host => Ok(HOST),
-            Netns::Sandbox => {
-                self.sandbox.ok_or_else(|| KernelError::other("enter the sandbox", "it does not exist any more"))
-            }
+            Netns::Sandbox => self.sandbox.ok_or_else(|| {
+                KernelError::other("enter the container's network namespace", "it does not exist any more")
+            }),
         }
     }
 }

@@ -191,7 +191,7 @@ impl<K: Kernel> Kernel for FaultyKernel<K> {
     }
 
     fn sandbox_id(&mut self) -> Result<Option<i32>, KernelError> {
-        self.call("look up the id of the sandbox's namespace".into(), Kernel::sandbox_id)
+        self.call("look up the container's netns ID".into(), Kernel::sandbox_id)
     }
 
     fn random_mac(&mut self) -> Mac {

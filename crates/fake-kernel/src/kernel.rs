@@ -21,7 +21,7 @@ impl FakeKernel {
         self.state
             .namespaces
             .get(&ns)
-            .ok_or_else(|| KernelError::other("enter the sandbox", "it does not exist any more"))
+            .ok_or_else(|| KernelError::other("enter the container's network namespace", "it does not exist any more"))
     }
 
     fn apply_change(&mut self, ns: NsId, change: &Change) -> Result<(), Refusal> {

@@ -28,7 +28,7 @@ pub(crate) fn recorded_interface<'a, D: Driver>(
 ) -> Result<Option<&'a Interface>, Error> {
     // `Private` means that the driver's containers have their own network namespace (sandbox), and not the host's.
     if D::ISOLATION == Isolation::Private && !kernel.has_sandbox() {
-        return Err(Error::new(Code::InvalidNetns, format!("the sandbox {sandbox} is gone"))
+        return Err(Error::new(Code::InvalidNetns, format!("the network namespace {sandbox} is gone"))
             .with_details("the container has probably ended; `cnm prune NETWORK` removes its stale state"));
     }
     match sandbox_interface(previous, owner) {

@@ -26,7 +26,7 @@ pub fn assign_interface(lease: &mut AddResult, ipam: Option<&str>, interface: us
     if lease.ips.is_empty() {
         let ipam = ipam.unwrap_or("the IPAM plugin");
         return Err(Error::internal("IPAM plugin returned missing IP config")
-            .with_details(format!("{ipam} returned no address; call its STATUS to see why")));
+            .with_details(format!("{ipam} returned no address; run that plugin with CNI_COMMAND=STATUS to see why")));
     }
     for ip in &mut lease.ips {
         ip.interface = Some(interface);

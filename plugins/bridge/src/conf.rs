@@ -173,7 +173,7 @@ impl Bridge {
             && let Some((key, _)) = modes.find(|(_, mode)| *mode == Some(GatewayMode::Isolated))
         {
             return Err(conf
-                .key_error(key, "the gateway mode isolated needs an internal network")
+                .key_error(key, "the gateway mode `isolated` needs an internal network")
                 .with_details("add \"internal\": true"));
         }
 
@@ -182,7 +182,7 @@ impl Bridge {
             if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
                 return Err(conf
                     .key_error(key, format!("other machines cannot answer to {address}"))
-                    .with_details("name an address that the host has in their network, or leave it out"));
+                    .with_details("use a host address that other machines can reach, or omit the key"));
             }
             if self.masquerade[Family::of(address) as usize].is_none() {
                 return Err(conf

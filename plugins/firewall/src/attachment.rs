@@ -50,7 +50,8 @@ impl AttachedContainer {
                 "interface needs to be set for ingress policy {:?}, make sure to chain \"firewall\" plugin with \"bridge\"",
                 ingress.as_str()
             );
-            return Err(Error::config(what).with_details("prevResult.interfaces has no interface on the host"));
+            return Err(Error::config(what)
+                .with_details("no earlier plugin has reported a host interface in prevResult.interfaces"));
         }
 
         // Do not share rules if the device is the container's own veth, as with `ptp`. Shared rules stay until the

@@ -68,7 +68,7 @@ impl Device {
         }
         auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY).join(id))).ok_or_else(|| {
             Error::config("specify either \"device\", \"hwaddr\", \"kernelpath\" or \"pciBusID\"")
-                .with_details("or let the runtime name it: add the capability deviceID")
+                .with_details("or let the runtime name the device: add the capability `deviceID`")
         })
     }
 

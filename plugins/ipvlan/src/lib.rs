@@ -130,6 +130,6 @@ fn only_interface(previous: &AddResult) -> Result<String, Error> {
     match &previous.interfaces[..] {
         [only] if !only.name.is_empty() => Ok(only.name.clone()),
         _ => Err(Error::config("chained master failure. PrevResult lacks a single named interface")
-            .with_details("name an interface as master")),
+            .with_details("set the key `master` to the parent interface")),
     }
 }

@@ -85,7 +85,7 @@ impl Macvlan {
     fn check(&self, conf: &Node<'_>, internal: bool, parent: Option<&Parent>, netns: Netns) -> Result<(), Error> {
         if internal && (parent.is_some() || netns == Netns::Sandbox) {
             return Err(conf
-                .key_error("internal", "an internal network has a parent interface of its own")
+                .key_error("internal", "an internal network creates its own dummy parent interface")
                 .with_details("leave out internal, or leave out master, parent and linkInContainer"));
         }
         if !self.host_access {
@@ -97,12 +97,12 @@ impl Macvlan {
         }
 
         if self.mode != MacvlanMode::Bridge || netns == Netns::Sandbox {
-            let why = "the host can only reach endpoints in mode bridge, with a master that is on the host";
-            return Err(conf.key_error("hostAccess", why).with_details("use mode bridge without linkInContainer"));
+            let why = "the host can only reach containers in mode `bridge`, with a master that is on the host";
+            return Err(conf.key_error("hostAccess", why).with_details("use mode `bridge` without linkInContainer"));
         }
         if self.ipam.is_none() {
             return Err(
-                conf.key_error("hostAccess", "endpoints need addresses, so that the host can reach them: add ipam")
+                conf.key_error("hostAccess", "containers need addresses, so that the host can reach them: add ipam")
             );
         }
         if self.host_addresses.is_empty() && !internal {

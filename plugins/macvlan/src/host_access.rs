@@ -63,8 +63,8 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
         }));
     }
     if join.network.is_empty() {
-        return Err(Error::config("hostAddress: the endpoints have no address of the same family")
-            .with_details("choose an address in the subnet of the endpoints"));
+        return Err(Error::config("hostAddress: the containers have no address of the same family")
+            .with_details("choose an address in the subnet of the containers"));
     }
     Ok(())
 }
@@ -75,8 +75,10 @@ fn check_address(address: IpAddr, leased: &[&Ip]) -> Result<(), Error> {
     let mut is_in_subnet = false;
     for ip in leased {
         if ip.address.addr() == address {
-            return Err(Error::config(format!("hostAddress: the IPAM plugin has assigned {address} to an endpoint")).with_details(
-                "choose an address that it does not assign (host-local: outside of rangeStart to rangeEnd), or make its range smaller",
+            let msg = format!("hostAddress: the IPAM plugin has assigned {address} to a container");
+            return Err(Error::config(msg).with_details(
+                "choose an address that it does not assign (host-local: outside of rangeStart to rangeEnd), \
+                 or make its range smaller",
             ));
         }
         let net = ip.address;
@@ -93,6 +95,6 @@ fn check_address(address: IpAddr, leased: &[&Ip]) -> Result<(), Error> {
     if is_in_subnet {
         return Ok(());
     }
-    Err(Error::config(format!("hostAddress: {address} is not in the subnet of the endpoints"))
+    Err(Error::config(format!("hostAddress: {address} is not in the subnet of the containers"))
         .with_details("containers could not reach this address directly; choose an address in their subnet"))
 }

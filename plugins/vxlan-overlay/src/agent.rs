@@ -166,7 +166,7 @@ impl LocalSettings<'_> {
         }
         let subnets = divided.iter().map(|(subnet, _)| subnet.to_string()).collect::<Vec<_>>().join(" and ");
         let msg =
-            format!("overlay-agent does not run, and this host has no part of {subnets} to assign addresses from");
+            format!("overlay-agent does not run, and this host has no range in {subnets} to assign addresses from");
         Err(advise_cluster_setup(request, context, Error::new(code, msg).with_details(START_AGENT)))
     }
 }

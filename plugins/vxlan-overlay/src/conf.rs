@@ -74,7 +74,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
     let conflict = if conf.flag("internal")? {
         Some(("internal", "other machines cannot reach an internal network"))
     } else if conf.optional_flag("icc")? == Some(false) {
-        Some(("icc: false", "the hosts reach other hosts' containers through the network"))
+        Some(("icc: false", "`icc: false` would block the connections that `ingress` forwards between hosts"))
     } else if peers.control_plane() != Some(ControlPlane::OverlayAgent) {
         Some((
             "peers, group, fdb or another control plane",

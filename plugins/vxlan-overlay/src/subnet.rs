@@ -168,7 +168,7 @@ impl Division<'_> {
         let host_subnet = preferred_host_subnet(subnet, prefix, self.local);
         match self.peers.iter().find(|peer| preferred_host_subnet(subnet, prefix, **peer) == host_subnet) {
             Some(peer) => Err(Error::config(format!(
-                "peers: {peer} and this host, {}, have the same part of {subnet}",
+                "peers: {peer} and this host, {}, would get the same address range in {subnet}",
                 self.local
             ))
             .with_details(OVERLAP_ADVICE)),
@@ -186,15 +186,15 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     let prefix = prefix.unwrap_or_else(|| default_host_prefix(subnet));
     let bits = subnet.max_prefix_len();
     if prefix <= subnet.prefix_len() || prefix + 2 > bits {
-        let what = format!("expected a prefix length between those of {subnet} and /{}", bits - 1);
-        return Err(range
-            .invalid_value("hostPrefix", what)
-            .with_details("it is the size of the part that each host gets; or set rangeStart and rangeEnd instead"));
+        let what = format!("expected a prefix longer than in {subnet} and shorter than /{}", bits - 1);
+        return Err(range.invalid_value("hostPrefix", what).with_details(
+            "`hostPrefix` is the size of the range that each host gets; or set rangeStart and rangeEnd instead",
+        ));
     }
     Ok(prefix)
 }
 
-/// The advice for the error that two hosts derive the same host subnet ("part") from their tunnel addresses.
+/// The advice for the error that two hosts derive the same host subnet from their tunnel addresses.
 const OVERLAP_ADVICE: &str = "the last bits of a host's tunnel address select its host subnet; use a larger subnet or \
                               hostPrefix, or set rangeStart and rangeEnd on one of the hosts";
 

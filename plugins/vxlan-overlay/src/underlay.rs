@@ -136,7 +136,7 @@ impl UnderlayConf {
         if peers.group().is_some() && bound.is_none() {
             return Err(request
                 .conf()
-                .key_error("group", "underlay must be an interface")
+                .key_error("group", "`underlay` must be an interface")
                 .with_details("set it to the interface on which this host joins the multicast group"));
         }
 
@@ -284,7 +284,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
     {
         return Ok((address, device));
     }
-    Err(not_found(command, "underlay is missing, and this host has no default route"))
+    Err(not_found(command, "`underlay` is not set, and this host has no default route"))
 }
 
 /// Returns the interfaces of the default routes.

@@ -188,7 +188,7 @@ pub(crate) fn check(
         return Err(drift(object, "does not have a parent on the host"));
     }
     if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
-        return Err(drift(object, format!("belongs to another attachment: its alias is {:?}", link.alias)));
+        return Err(drift(object, format!("belongs to another container or network: its alias is {:?}", link.alias)));
     }
     check_mac(&object, &link, inner)
 }

@@ -165,7 +165,7 @@ pub(crate) fn check(
         return Err(drift(format!("veth {name} on the host"), format!("has MTU {}, not {mtu}", link.mtu)));
     }
     if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
-        let difference = format!("belongs to another attachment: its alias is {:?}", link.alias);
+        let difference = format!("belongs to another container or network: its alias is {:?}", link.alias);
         return Err(drift(format!("link {name} on the host"), difference));
     }
     if let (Some(peer), Scope::All) = (&spec.peer, scope) {

@@ -18,7 +18,7 @@ pub(super) fn check(session: &mut Session<'_>, target: &IngressTarget) -> Result
     if session.kernel.has_ingress_target(target)? {
         return Ok(());
     }
-    Err(missing(format!("redirection of ingress addresses to {} in the sandbox", target.link)))
+    Err(missing(format!("DNAT rule that forwards `ingress` traffic to {} in the sandbox", target.link)))
 }
 
 /// Deletes the sandbox's routing mesh rules for the endpoint's link. The kernel does not delete them with the link.

@@ -62,7 +62,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
     match session.kernel.links(Netns::Host, 0).ok().and_then(|links| links.into_iter().find(has_id)) {
         Some(link) => {
             Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
-                .with_details(format!("name {} as master", link.name)))
+                .with_details(format!("set the key `master` to {}", link.name)))
         }
         None => Ok(()),
     }
@@ -161,7 +161,7 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     // container can change the alias.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
-        Some((_, names)) => format!("the endpoint with {}", names.escape_debug()),
+        Some((_, names)) => format!("the container with {}", names.escape_debug()),
         None => format!("the macvlan {}", sibling.name.escape_debug()),
     };
     Some(Error::config(format!("mode passthru: {} is already in use by {who}", parent.name)).with_details(
@@ -226,5 +226,5 @@ pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
         return Some("another network".into());
     }
     let other = Owner::is_network_alias(&link.alias) && link.alias != Owner::network_alias(network);
-    other.then(|| format!("the network of the alias {:?}", link.alias))
+    other.then(|| format!("the network with the link alias {:?}", link.alias))
 }

@@ -148,9 +148,9 @@ fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> 
 fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelError) -> Result<(), Error> {
     let Qdiscs { root, ingress } = kernel.qdiscs(link)?;
     let foreign = match (root, ingress) {
-        (RootQdisc::Other(kind), _) => Some(format!("the root discipline {kind}")),
+        (RootQdisc::Other(kind), _) => Some(format!("the root qdisc {kind}")),
         (_, Some(ingress)) if ingress.kind != "ingress" || ingress.others != 0 => {
-            Some(format!("the discipline {} with another program's filters", ingress.kind))
+            Some(format!("the qdisc {} with another program's filters", ingress.kind))
         }
         _ => None,
     };

@@ -35,7 +35,7 @@ fn the_sandbox_must_exist_and_be_that_of_the_result() {
     assert_eq!(error.msg, format!("Sandbox in prevResult /run/netns/other doesn't match configured netns: {SANDBOX}"));
     memory.destroy_sandbox();
     let error = driver.check(&memory, Some(&result)).unwrap_err();
-    assert_eq!((error.code, error.msg), (Code::InvalidNetns, format!("the sandbox {SANDBOX} is gone")));
+    assert_eq!((error.code, error.msg), (Code::InvalidNetns, format!("the network namespace {SANDBOX} is gone")));
 }
 
 /// Other plugins of the chain add interfaces to the result, also one of the host with the name eth0.

@@ -125,7 +125,7 @@ fn add_explains_a_full_bridge() {
 #[test]
 fn add_explains_an_interface_name_that_is_taken_in_the_sandbox() {
     let taken = LinkSpec { netns: Netns::Sandbox, ..LinkSpec::new("eth0", LinkKind::Dummy) };
-    let advice = "the sandbox has an interface eth0 already; choose another CNI_IFNAME";
+    let advice = "the container has an interface eth0 already; choose another CNI_IFNAME";
     for driver in [Described::bridge(), Described::on_parent(macvlan(MacvlanMode::Bridge))] {
         let mut memory = host();
         memory.create(&taken).unwrap();
@@ -178,7 +178,7 @@ fn add_refuses_links_of_another_network_that_deletes_them_with_its_last_endpoint
     };
     for (mut taken, owner) in [
         (create(shared_group("db"), String::new()), "belongs to another network"),
-        (create(0, Owner::network_alias("db")), "belongs to the network of the alias \"cnm network "),
+        (create(0, Owner::network_alias("db")), "belongs to the network with the link alias \"cnm network "),
     ] {
         assert_says(&driver.add(&mut taken).unwrap_err(), owner, "give each network devices of its own");
     }
@@ -253,7 +253,7 @@ fn add_explains_a_vlan_id_that_another_interface_has() {
         memory.create(&other).unwrap();
     }
     let error = driver.add(&mut memory).unwrap_err();
-    assert_says(&error, "VLAN 10 of up0 is there already, and its name is taken", "name taken as master");
+    assert_says(&error, "VLAN 10 of up0 is there already, and its name is taken", "set the key `master` to taken");
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn add_explains_a_second_macvlan_on_the_parent_of_one_in_mode_passthru() {
         let error = driver.add(&mut memory).unwrap_err();
         assert_says(
             &error,
-            "in use by the endpoint with net: db, if: eth1, id: decaf",
+            "in use by the container with net: db, if: eth1, id: decaf",
             "disconnect the other container",
         );
     }

@@ -115,14 +115,14 @@ fn queueing_disciplines_of_other_programs_stay() {
     let port = index(&mut memory, &eth0().host_link());
     let ingress = |kind: &str, others| Some(IngressQdisc { kind: kind.into(), others, redirect: None });
     for (qdiscs, reason) in [
-        (Qdiscs { root: RootQdisc::Other("fq 8001:".into()), ingress: None }, "has the root discipline fq 8001:"),
+        (Qdiscs { root: RootQdisc::Other("fq 8001:".into()), ingress: None }, "has the root qdisc fq 8001:"),
         (
             Qdiscs { root: RootQdisc::Default, ingress: ingress("clsact", 0) },
-            "has the discipline clsact with another program's filters",
+            "has the qdisc clsact with another program's filters",
         ),
         (
             Qdiscs { root: RootQdisc::Default, ingress: ingress("ingress", 1) },
-            "has the discipline ingress with another program's filters",
+            "has the qdisc ingress with another program's filters",
         ),
     ] {
         let mut memory = memory.clone();

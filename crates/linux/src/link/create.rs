@@ -77,7 +77,7 @@ impl Creation<'_> {
             return Ok(*index);
         }
         let link = get(sockets, netns, &LinkName::Name(name.to_owned()))?;
-        Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no {name}")))?.index)
+        Ok(link.ok_or_else(|| self.error(Errno::ENODEV, format!("there is no interface {name}")))?.index)
     }
 
     /// Changes the error to `ENODEV` if the parent or bridge was deleted after its index was looked up. The kernel

@@ -16,7 +16,8 @@ impl Parent {
     pub fn of_conf(conf: &Node<'_>, netns: Netns) -> Result<Option<Self>, Error> {
         let name = match (link_name(conf, "master")?, link_name(conf, "parent")?) {
             (Some(master), Some(parent)) if master != parent => {
-                let what = format!("it means the same as master, but master is {master:?} and parent is {parent:?}");
+                let what =
+                    format!("this key is a synonym of `master`, but master is {master:?} and parent is {parent:?}");
                 return Err(conf.key_error("parent", what));
             }
             (master, parent) => master.or(parent),

@@ -119,7 +119,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
     Tamper {
         name: "the redirection to the ifb device is deleted",
         apply: |host, result| change_host_end(host, result, QdiscChange::DeleteIngress),
-        error: "does not redirect what arrives to bwp",
+        error: "does not redirect incoming traffic to bwp",
     },
     Tamper {
         name: "traffic is redirected to another device",
@@ -129,7 +129,7 @@ const TAMPERS: &[Tamper<BandwidthSetup>] = &[
                 && change_host_end(host, result, QdiscChange::CreateIngress)
                 && change_host_end(host, result, QdiscChange::Redirect(bridge.index))
         },
-        error: "redirects what arrives elsewhere, not to bwp",
+        error: "redirects incoming traffic elsewhere, not to bwp",
     },
 ];
 

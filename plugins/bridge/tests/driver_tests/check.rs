@@ -34,7 +34,7 @@ const TAMPERS: &[Tamper<BridgeSetup>] = &[
     Tamper {
         name: "the host's end gets the alias of another attachment",
         apply: |host, _| host.change(Netns::Host, Change::Alias(host_end(), owner("other").alias(&[]))),
-        error: "belongs to another attachment",
+        error: "belongs to another container or network",
     },
     Tamper {
         name: "the sandbox's end is brought down",

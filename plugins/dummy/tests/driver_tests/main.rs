@@ -38,7 +38,7 @@ const TAMPERS: &[Tamper<DummySetup>] = &[
     Tamper {
         name: "the link gets the alias of another attachment",
         apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
-        error: "belongs to another attachment",
+        error: "belongs to another container or network",
     },
     Tamper {
         name: "the IPAM plugin has released the address",

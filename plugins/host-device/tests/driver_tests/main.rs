@@ -128,7 +128,7 @@ const TAMPERS: &[Tamper<HostDeviceSetup>] = &[
     Tamper {
         name: "the device gets the alias of another attachment",
         apply: |host, _| host.change(Netns::Sandbox, Change::Alias(eth0(), owner("other").alias(&[]))),
-        error: "belongs to another attachment",
+        error: "belongs to another container or network",
     },
 ];
 

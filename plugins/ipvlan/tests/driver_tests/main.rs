@@ -64,7 +64,7 @@ const TAMPERS: &[Tamper<IpvlanSetup>] = &[
     Tamper {
         name: "the link gets the alias of another attachment",
         apply: |host, _| host.change(Netns::Sandbox, Change::Alias(link_named("eth0"), owner("other").alias(&[]))),
-        error: "belongs to another attachment",
+        error: "belongs to another container or network",
     },
     Tamper {
         name: "the parent is deleted",

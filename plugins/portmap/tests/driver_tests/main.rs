@@ -99,7 +99,7 @@ const TAMPERS: &[Tamper<PortmapSetup>] = &[
             let none = IngressTarget { link: "eth0".into(), addresses: Vec::new() };
             host.conf_contains("ingress") && host.kernel.set_ingress_target(&none).is_ok()
         },
-        error: "redirection of ingress addresses to eth0 in the sandbox",
+        error: "DNAT rule that forwards `ingress` traffic to eth0 in the sandbox",
     },
     Tamper {
         name: "the sysctl of the bridge is reset",

@@ -35,7 +35,7 @@ fn invalid_values_are_refused() {
             7,
             vec![
                 "interface needs to be set for ingress policy \"isolated\"",
-                "prevResult.interfaces has no interface on the host",
+                "no earlier plugin has reported a host interface in prevResult.interfaces",
             ],
         ),
         (
@@ -44,7 +44,7 @@ fn invalid_values_are_refused() {
                 .with("ingressPolicy", "same-bridge")
                 .prev_result(&previous(json!([{ "name": "br0 -j ACCEPT" }, inside]), 1)),
             7,
-            vec!["prevResult.interfaces has no interface on the host"],
+            vec!["no earlier plugin has reported a host interface in prevResult.interfaces"],
         ),
     ];
     let before = host.snapshot();

@@ -30,7 +30,7 @@ fn invalid() -> Vec<(Conf, &'static [&'static str])> {
         (ipv4_network().with("internal", true), &["internal", "leave out master"]),
         (ipv4_network().with("hostAddress", "10.1.2.130"), &["hostAddress", "hostAccess"]),
         (ipv4_network().with("hostAccess", true), &["hostAddress", "rangeStart"]),
-        (access("mode", json!("private")), &["hostAccess", "mode bridge"]),
+        (access("mode", json!("private")), &["hostAccess", "mode `bridge`"]),
         (access("ipam", json!(null)), &["hostAccess", "ipam"]),
         (access("hostAddress", json!("10.1.2.130/24")), &["hostAddress: expected an IP address"]),
         (access("hostAddress", json!(["10.1.2.130", "10.1.2.131"])), &["hostAddress", "one IPv4 and one IPv6 address"]),

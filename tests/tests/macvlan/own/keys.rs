@@ -46,7 +46,7 @@ fn parent_is_an_alias_of_master() {
     lan.station.assert_reaches(result.ip());
     let two = host.sandbox("two");
     let both = crate::ipv4_network().with("parent", "eth1");
-    host.add(&both, &two).fails_with(7, &["parent", "the same as master", "eth1"]);
+    host.add(&both, &two).fails_with(7, &["parent", "a synonym of `master`", "eth1"]);
 }
 
 /// The reference plugin announces only IPv4 addresses.

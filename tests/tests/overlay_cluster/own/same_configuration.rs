@@ -41,7 +41,7 @@ fn two_hosts_with_the_same_host_subnet_are_refused() {
     let cluster = Cluster::build(Plan::hosts(2));
     let conf = shared_conf(&cluster);
     for host in cluster.hosts() {
-        host.assert_add_fails(&conf, 7, &["peers", "same part of 10.94.0.0/16", "hostPrefix"]);
+        host.assert_add_fails(&conf, 7, &["peers", "same address range in 10.94.0.0/16", "hostPrefix"]);
         assert_eq!(host.reserved_addresses("web"), [""; 0]);
     }
 }

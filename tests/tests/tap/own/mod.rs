@@ -74,7 +74,7 @@ fn gc_removes_the_taps_of_invalid_attachments() {
 #[test]
 fn errors_leave_nothing() {
     let host = Host::new();
-    host.assert_add_fails(&network().with("bridge", "br0"), 999, &["there is no br0"]);
+    host.assert_add_fails(&network().with("bridge", "br0"), 999, &["there is no interface br0"]);
     host.assert_add_fails(&network().with("owner", -1), 7, &["owner: expected a whole number"]);
     host.assert_add_fails(&network().with("ipam", json!({ "type": "no-such-ipam" })), 999, &["no-such-ipam"]);
     let one = host.sandbox("one");

@@ -28,8 +28,8 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     let object = format!("link {} on the host", port.name);
     match at_port.ingress.and_then(|ingress| ingress.redirect) {
         Some(to) if to == ifb.index => Ok(()),
-        Some(_) => Err(drift(object, format!("redirects what arrives elsewhere, not to {}", ifb.name))),
-        None => Err(drift(object, format!("does not redirect what arrives to {}", ifb.name))),
+        Some(_) => Err(drift(object, format!("redirects incoming traffic elsewhere, not to {}", ifb.name))),
+        None => Err(drift(object, format!("does not redirect incoming traffic to {}", ifb.name))),
     }
 }
 
