@@ -23,8 +23,8 @@ pub(crate) struct HeldPort<'a> {
 }
 
 impl HeldPort<'_> {
-    /// Whether the port is published on the host address `host`. `None` matches any address, and `0.0.0.0` or `::`
-    /// matches any address of its family.
+    /// Whether this port would collide with the same port number at the host address `host`. Either address can be a
+    /// wildcard: `0.0.0.0` collides with every IPv4 address. If `host` is `None`, the result is always true.
     pub(crate) fn is_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
         let (container_address, _) = self.port.target;

@@ -124,12 +124,8 @@ pub(super) fn decide(
         _ if waited < ADMISSION_TIMEOUT => Admission::Pending,
         _ => {
             let advice = "try again in a few seconds; `cnm overlay` shows whether the other hosts answer";
-            refuse(
-                request,
-                &members.this,
-                "this host has not got a host subnet (its own range of addresses) yet",
-                advice,
-            )
+            let what = "this host has not got a host subnet (its own range of addresses) yet";
+            refuse(request, &members.this, what, advice)
         }
     }
 }

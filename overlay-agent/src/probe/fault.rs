@@ -34,7 +34,7 @@ impl Fault {
                 let next = if network.encrypted {
                     "If a firewall drops pings, accept ICMPv6 echo requests"
                 } else {
-                    "If the port is open, run `cnm overlay` on that host: it may have another address, or be behind NAT"
+                    "If that fails, run `cnm overlay` on that host: it may have another address, or be behind NAT"
                 };
                 (what, format!("{}. {next}", open_ports(network)))
             }
@@ -43,8 +43,7 @@ impl Fault {
             }
             Self::Mtu(mtu) => {
                 let size = packet_size(network, vtep);
-                let what =
-                    format!("packets to {host} may have {mtu} bytes, but the network's packets have up to {size}");
+                let what = format!("packets to {host} are limited to {mtu} bytes, but the network sends up to {size}");
                 let advice = format!(
                     "increase the MTU of the interfaces and routers between the hosts to {size}, or set `mtu` to {} in \
                      the network configuration on all hosts, then recreate the containers",

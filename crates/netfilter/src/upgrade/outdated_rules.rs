@@ -1,4 +1,4 @@
-//! Finds the iptables rules by which versions before 0.3.0 open published ports ahead of the host's own rules.
+//! Finds outdated iptables rules: the accept rules for published ports that cnm before 0.3.0 has created.
 //!
 //! An example is `-A CNI-FORWARD -d 10.1.2.3/32 -m conntrack --ctstate DNAT -j ACCEPT`. `CNI-FORWARD` runs at the top
 //! of `FORWARD`, so such a rule overrides the administrator's bans. The callers replace it by a rule that comes after

@@ -39,7 +39,7 @@ fn both_kinds_of_probe_report_a_small_mtu_alike() {
     with_containers(2, async |simulation| {
         simulation.kernels[1].state().path_mtu = Some(1347);
         let examined = simulation.examine(0).await;
-        let what = "packets to host1 may have 1347 bytes, but the network's packets have up to 1500";
+        let what = "packets to host1 are limited to 1347 bytes, but the network sends up to 1500";
         assert_eq!(problems(&examined), [format!("network network7 (VNI 7): {what}")]);
 
         // A new agent measures the MTU at once, and too small an MTU again after a minute.

@@ -29,7 +29,7 @@ fn status_names_what_cuts_containers_off_now() {
 
     // A switch drops large packets without a message.
     lan.switch.run("ip link set port4 mtu 1400");
-    first.wait_for_problem("status", &["packets to h2 may have 14", "up to 1500"]);
+    first.wait_for_problem("status", &["packets to h2 are limited to 14", "up to 1500"]);
     lan.switch.run("ip link set port4 mtu 1500");
 
     web.run("ip link set eth0 down");
