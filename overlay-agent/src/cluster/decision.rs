@@ -122,8 +122,10 @@ impl Decision<'_> {
         };
         let others = self.others.iter().filter(is_certain);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
+        // Even a harmless difference from the catalog counts, because the next host gets the catalog's settings.
+        let from_catalog = self.entry.authoritative().and_then(|listed| own.network.difference(listed));
         if problems.is_empty()
-            && let Some(difference) = own.network.conflict(current)
+            && let Some(difference) = own.network.conflict(current).or(from_catalog)
         {
             problems.push(difference_problem(&own.network, &difference, CLUSTER, "this host"));
         }

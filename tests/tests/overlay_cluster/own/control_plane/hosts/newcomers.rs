@@ -210,3 +210,23 @@ fn a_removal_on_a_host_that_was_away_for_months_does_not_reach_the_others() {
     let _web = first.connect("shop", "web");
     first.cnm("network rm --force shop");
 }
+
+#[test]
+fn an_outdated_option_is_reported_after_the_host_that_changed_it_is_gone() {
+    let (first, mut second, _lan) = two_members();
+    first.cnm(&format!("{CREATE} -o egressRate=7G shop"));
+    second.wait_for_network("shop");
+    second.cnm(&format!("{CREATE} shop"));
+    second.cnm("network rm shop");
+    second.cnm(&format!("{CREATE} -o egressRate=8G shop"));
+    first.wait_for_problem("status", &["8000000000 on h2"]);
+
+    second.kill_agent();
+    first.wait_for("h2", "alive", false);
+    first.cnm("cluster rm h2");
+    first.wait_for_problem("status", &["8000000000 on the cluster", "on this host, stop"]);
+
+    first.cnm("network rm shop");
+    first.cnm(&format!("{CREATE} -o egressRate=8G shop"));
+    first.wait_for_no_problems();
+}
