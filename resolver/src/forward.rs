@@ -39,8 +39,8 @@ pub(crate) struct Health {
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever responded. The resolver can send queries from a container's network namespace, which
-    /// may not reach the server. Until the first response there, it may also query from the host's namespace.
+    /// Whether the server has ever responded to this network namespace. While that is false for a container's
+    /// namespace, the resolver also tries the server from the host, because the container might have no route to it.
     pub(crate) is_reachable: Cell<bool>,
 }
 

@@ -65,7 +65,7 @@ impl Gateways {
         let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
-            for &gateway in &network.servers {
+            for &gateway in &network.gateways {
                 wanted.entry(gateway).or_default().push(name.clone());
                 let containers = network.local_addresses().filter(|address| address.is_ipv4() == gateway.is_ipv4());
                 clients.entry(gateway).or_default().extend(containers);

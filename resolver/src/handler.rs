@@ -109,8 +109,8 @@ impl Handler {
             networks.retain(is_member);
             return Some(networks);
         }
-        // `servers` lists a network's gateway addresses. A query from such an address comes from the host.
-        let is_gateway = networks.iter().any(|network| network.servers.contains(&peer.ip()));
+        // A query from a gateway address comes from the host.
+        let is_gateway = networks.iter().any(|network| network.gateways.contains(&peer.ip()));
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
@@ -187,14 +187,14 @@ impl Handler {
     /// the servers in the host's `resolv.conf`.
     ///
     /// A sandbox's handler normally queries the servers in `forward` from inside the sandbox. Other queries are sent
-    /// from the host. But if all networks of a container are internal, its queries must not leave through the host. The
-    /// host then queries only a server at one of the network's gateway addresses (`network.servers`).
+    /// from the host. If all networks of a container are internal, the host must not pass its queries to other
+    /// machines, and therefore queries only servers at the network's gateway addresses.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
         // Use an internal network's upstream servers only if all of the container's networks are internal.
-        let with_servers =
-            networks.iter().find(|network| network.internal == is_internal_only && !network.forward.is_empty());
-        let servers = match with_servers {
+        let mut usable = networks.iter().filter(|network| !network.internal || is_internal_only);
+        let forwarding_network = usable.find(|network| !network.forward.is_empty());
+        let servers = match forwarding_network {
             Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, PORT)).collect(),
             None => self.upstream.host_servers(),
         };
@@ -207,9 +207,9 @@ impl Handler {
             // If the upstream server runs on this host, query it from the host's namespace. From the sandbox, the query
             // could fail: a macvlan container cannot reach its host, and queries to a gateway address are redirected
             // back to this resolver.
-            let is_gateway = with_servers.is_some_and(|network| network.servers.contains(&server.ip()));
+            let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
             let is_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
-            if with_servers.is_some() && self.place == SocketLocation::Sandbox && !is_host() {
+            if forwarding_network.is_some() && self.place == SocketLocation::Sandbox && !is_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening.clone()), Rc::clone(&health)));
                 // Fall back to the host's namespace: the sandbox may be unable to reach the server, for example without

@@ -25,7 +25,7 @@ pub(crate) struct NetworkIndex {
     /// The network's DNS domain (the key `domainName`), for example `dns.podman`.
     pub(crate) domain: Option<String>,
     /// The gateways: the host's addresses in the network.
-    pub(crate) servers: BTreeSet<IpAddr>,
+    pub(crate) gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
     pub(crate) forward: Vec<IpAddr>,
     /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
@@ -146,7 +146,7 @@ impl NetworkIndex {
 
     /// Whether the network configures upstream DNS servers, and all of them are the network's own gateway addresses.
     pub(crate) fn forwards_only_to_gateways(&self) -> bool {
-        !self.forward.is_empty() && self.forward.iter().all(|server| self.servers.contains(server))
+        !self.forward.is_empty() && self.forward.iter().all(|server| self.gateways.contains(server))
     }
 
     /// Whether a name is a subdomain of the network's domain. No upstream server knows such names.

@@ -160,7 +160,7 @@ impl WatchedNetwork {
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
-        network.servers = settings.servers;
+        network.gateways = settings.servers;
         network.forward = settings.forward;
         network.internal = internal;
         network.domain = domain.filter(|domain| !domain.is_empty());

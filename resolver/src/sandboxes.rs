@@ -184,7 +184,7 @@ impl Sandboxes {
             .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         let redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
-            gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.servers.clone()).collect(),
+            gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.gateways.clone()).collect(),
         };
         // If the resolver already has sockets in the sandbox, keep them. Otherwise try to open them below: another DNS
         // server that has occupied 127.0.0.11 may have exited by now.
