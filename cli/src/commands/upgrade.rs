@@ -111,7 +111,7 @@ fn replace_daemons() -> Result<Vec<String>, Error> {
 
     let processes = running::list().map_err(|error| {
         Error::internal(format!("cannot list the processes in /proc: {error}"))
-            .with_details("daemons may still run the previous version; correct that, and run `cnm upgrade`")
+            .with_details("daemons may still run the previous version; make /proc readable, and run `cnm upgrade`")
     })?;
     let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
     // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.

@@ -32,8 +32,8 @@ impl ProcessList {
         }
     }
 
-    /// Adds the processes that an incoming message lists. Returns `false`, and adds nothing, if the list would become
-    /// too long.
+    /// Adds the agent processes that the sender of a gossip message knows. Returns `false`, and adds nothing, if the
+    /// list would become too long.
     #[must_use]
     pub(super) fn add(&mut self, message: &[u8]) -> bool {
         let mut new = parse(message).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Defines [`HostFirewall`], and its methods that install and compare nftables rules.
 //!
-//! An *intent* is a plugin's request, such as "masquerade this subnet". *Accept rules* are rules that cnm adds to other
-//! programs' firewalls, so that they forward the packets of containers. A *shared chain* has cnm's rules for one bridge
-//! or subnet, and its *owners* are the networks and endpoints that need the chain. The type `Owner` is narrower: it
-//! identifies the one endpoint (a container's interface in a network) for which the plugin runs.
+//! - An *intent* is a plugin's request, such as "masquerade this subnet".
+//! - *Accept rules* are rules that cnm adds to other programs' firewalls, so that they forward containers' packets.
+//! - A *shared chain* has cnm's rules for one bridge or subnet. It exists while a network or container owns it.
+//! - The argument `owner` identifies the container and network for which the plugin runs.
 //!
 //! `install` (for ADD) and `compare` (for CHECK) are in the parent module. A repair calls `compare` and then `install`
 //! on the same `HostFirewall`, whose `has_…` fields pass the findings from one step to the next.

@@ -168,7 +168,7 @@ fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNe
 }
 
 /// Returns the chains that the `firewall` plugin needs for an attachment: one for its `ingressPolicy`, and for each
-/// address an empty chain that records its accept rules.
+/// address an empty chain whose name says which accept rules the address needs in other programs' firewalls.
 pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {

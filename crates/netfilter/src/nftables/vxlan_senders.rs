@@ -79,6 +79,7 @@ impl RequiredOverlay {
         let required = self.required();
         let mut snapshot = look_up(nft, &required, &[Request::Chain(INET, &chain.name)])?;
         let mut steps = snapshot.create_chains(nft)?;
+        // The overlay's current element in `vxlan_overlays`, which is the only element that was looked up.
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
         // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
         // the jumps to it, and this chain should have one jump.
@@ -92,6 +93,7 @@ impl RequiredOverlay {
             Some(existing) if existing.comment == registration.comment && is_whole => {
                 return Ok((snapshot.generation, steps));
             }
+            // The element's comment also identifies its network: another network has this UDP port and VNI.
             Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&registration.comment) => {
                 return Err(overlay.conflict(existing));
             }

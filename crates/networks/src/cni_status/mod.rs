@@ -31,8 +31,8 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 
 /// Calls STATUS of a network's plugins, and returns whether all of them were called.
 ///
-/// STATUS needs root and CNI 1.1.0. In a network with a lower `cniVersion`, a plugin is skipped if the user is not
-/// root, or if `request_of_1_1_0` cannot raise the version.
+/// STATUS exists since CNI 1.1.0, so it is optional for a network with a lower `cniVersion`. There, a plugin is called
+/// only if the user is root, and if `request_of_1_1_0` can raise the request's version for that plugin.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready. With `cniVersion` 1.1.0 or later, also if the user is not root.

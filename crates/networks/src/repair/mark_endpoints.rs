@@ -64,7 +64,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
         if !predates_replacement {
             continue;
         }
-        // Ignore an error, so that one failing container does not keep cnm from taking over the others.
+        // Ignore an error, so that the remaining containers are still processed.
         if matches!(mark_endpoint(&locator, attachment), Ok(Marking::Marked)) {
             count += 1;
         }
