@@ -108,7 +108,7 @@ fn overlapping_subnets_on_one_device_are_an_error_that_names_both() {
             firewall.remove_shared("web").unwrap();
             let both = [masquerade_on("cni0", first), masquerade_on("cni0", second)];
             let error = firewall.install(&first_endpoint("web"), &both).unwrap_err().to_string();
-            assert!(error.contains("of no network overlaps"), "{error}");
+            assert!(error.contains("of an unknown network overlaps"), "{error}");
             assert_eq!(ruleset(), empty);
             firewall.install(&first_endpoint("web"), &both[1..]).unwrap();
             firewall.remove_shared("web").unwrap();
@@ -143,7 +143,7 @@ fn different_isolation_on_one_bridge_is_an_error_that_names_both() {
             let error = firewall.install(&first_endpoint(network), &other).unwrap_err().to_string();
             assert!(
                 error.starts_with("isolate cni0 by chain isolate-icc-cni0: File exists")
-                    && error.contains("chain isolate-internal-cni0 of web isolates it"),
+                    && error.contains("chain isolate-internal-cni0 of web has other isolation settings"),
                 "{error}"
             );
             firewall.remove(PluginRules::Driver, &first_endpoint(network), Some(&other)).unwrap();
