@@ -194,8 +194,7 @@ impl DefaultDropChain {
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
-            text +=
-                &format!("  this chain blocks published ports that only its own rules open: {}\n", list(&self.closed));
+            text += &format!("  published ports that only its own rules open: {}\n", list(&self.closed));
         }
         if !self.open.is_empty() {
             let open = list(&self.open);

@@ -28,7 +28,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
             "another program has replaced the plugin {driver} on this node; only cnm's `{driver}` keeps packets \
-             for other nodes' pods from leaking through the default route after a boot"
+             for other nodes' pods from leaking unencrypted through the default route after a boot"
         );
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }
