@@ -92,7 +92,7 @@ impl Entry {
 }
 
 impl Catalog {
-    /// Keeps a host that was taken out of the cluster from bringing back any removed network.
+    /// Deletes a host that was taken out of the cluster from the hosts that may undo a network's removal.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {
             if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {

@@ -1,4 +1,5 @@
 mod attacks;
+mod catalog;
 mod claims;
 mod cost;
 mod definitions;
