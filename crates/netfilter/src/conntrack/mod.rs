@@ -26,9 +26,9 @@ pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 /// The protocols whose conntrack entries must be deleted when a published port changes.
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
-/// Deletes the UDP and SCTP conntrack entries that still lead to an old destination after `redirections` were
-/// published. `of_same_ports` lists all valid redirections of these host ports, including other attachments'
-/// redirections.
+/// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
+///
+/// `redirections` are the new port mappings. `of_same_ports` are all containers' valid mappings of the same host ports.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     of_same_ports: &[Redirection],
