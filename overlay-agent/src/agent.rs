@@ -113,8 +113,8 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
                 let problem = Problem::error(reason, "the agent waits for the address, and needs no restart");
                 pending.respond(Response::Status(status::without_cluster(vec![problem])));
             } else {
-                // Ingress needs an address range reserved for this host, and the kernel does not show which networks
-                // have that option. So keep the plugin's `Admit` requests for such networks, to reserve ranges later.
+                // A network with `ingress` needs a host subnet, which the agent can claim only later. Keep the plugin's
+                // request until then, because the kernel does not show which networks have `ingress`.
                 process.note_ingress(&pending.request);
             },
         }

@@ -44,8 +44,8 @@ pub struct Config {
     pub(crate) encoded_keys: Vec<String>,
     /// The keys that encrypt the datagrams.
     pub(crate) keys: Keys,
-    /// WireGuard's preshared keys, derived from `keys`. The list is empty with `insecure = true`, so no network can be
-    /// encrypted then.
+    /// WireGuard's preshared keys, derived from `keys`. With `insecure = true`, there are no keys, and networks cannot
+    /// be encrypted.
     pub(crate) preshared_keys: PresharedKeys,
     /// Whether the cluster runs without a key, so that anybody can send valid gossip.
     pub insecure: bool,

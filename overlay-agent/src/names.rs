@@ -20,8 +20,8 @@ use tracing::warn;
 use crate::networks::{Endpoint, EndpointChanges, LocalNetworks, RemoteEndpoint, RemoteNetworks};
 use crate::upgrade;
 
-/// DNS entries include the round-trip time to the container's host, so that the nearest container is listed first. They
-/// are rewritten only if that time changes by more than this value plus 2 %.
+/// DNS entries are rewritten only if a host's round-trip time changes by more than this value plus 2 %. The DNS server
+/// uses the times to list the nearest container first.
 const JITTER: Duration = Duration::from_micros(500);
 
 /// Access to the DNS server's files, as a trait that tests can replace.
@@ -89,7 +89,7 @@ impl RoundTrips {
     }
 }
 
-/// Watches the files of the DNS server. The result is notified when a network's file was replaced or deleted.
+/// Watches the files of the DNS server. The returned `Notify` fires when a network's file is replaced or deleted.
 ///
 /// If inotify fails, for example because of its limit of watches, the agent finds changes by its regular update.
 pub(crate) fn watch_files() -> Arc<Notify> {

@@ -13,8 +13,8 @@ pub type LocalNetworks = BTreeMap<Vni, LocalNetwork>;
 pub type RemoteNetworks = BTreeMap<Vni, RemoteNetwork>;
 /// The endpoints of other hosts that have changed, with their previous values. `None`: the endpoint is new.
 pub type EndpointChanges = BTreeMap<(Vni, Mac), Option<RemoteEndpoint>>;
-/// The networks with `ingress`, each with this host's *ingress range*: DNAT targets that stand in for remote
-/// containers. `None` until this host has its slice of the network's subnet, which determines the range.
+/// This host's *ingress range* in each network with `ingress`. Its addresses are DNAT targets that stand in for remote
+/// containers. The range derives from the host subnet, and is `None` without one.
 pub(crate) type IngressNetworks = BTreeMap<Vni, Option<Ipv4Net>>;
 
 /// A network of this host, as the kernel shows it.

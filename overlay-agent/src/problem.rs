@@ -8,8 +8,6 @@ pub(crate) fn host_problem(host: &str, msg: impl Into<String>, details: impl Int
     Problem { host: Some(host.to_owned()), ..Problem::error(msg, details) }
 }
 
-/// Creates a problem that concerns `host` in one network. The message is `what`, prefixed with the network's name and
-/// VNI.
 pub(crate) fn network_problem(vni: Vni, network: &str, host: &str, what: &str, details: impl Into<String>) -> Problem {
     Problem { vni: Some(vni), ..host_problem(host, format!("network {network} (VNI {vni}): {what}"), details) }
 }

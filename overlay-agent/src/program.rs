@@ -96,7 +96,7 @@ async fn notify_watchdog() -> Infallible {
     }
 }
 
-/// Writes the events of `tracing`, which chitchat uses, through `system::log`, like cnm's other daemons.
+/// Passes `tracing` events, including chitchat's, to `system::log`, the log that cnm's other daemons use.
 struct Log(Level);
 
 impl MakeWriter<'_> for Log {

@@ -22,12 +22,12 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// For a host without a reservation, returns the address that determines its host subnet (see
-/// [`model::preferred_host_subnet`]). Returns `None` if the host uses no host subnet in the network.
+/// If a host has not reserved a host subnet in a network, its subnet is derived from one of its addresses (see
+/// [`model::preferred_host_subnet`]). Returns that address.
 ///
-/// A host that is in the network has a tunnel address there (`vtep`), which determines its subnet. This holds even
-/// after an upgrade, until the next ADD makes a reservation. A host with 0.1.0-beta (no `id`) can enter any network
-/// without reserving a subnet, so in the other networks, its agent's `address` is used.
+/// - If the host is in the network: its tunnel address `vtep`, even after an upgrade, until ADD reserves a subnet.
+/// - Else, if it runs 0.1.0-beta (no `id`): its agent's `address`. That release can join without a reservation.
+/// - Else `None`: the host uses no host subnet in the network.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }

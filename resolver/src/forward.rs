@@ -39,8 +39,8 @@ pub(crate) struct Health {
     silent_since: Cell<Option<Instant>>,
     /// Whether a background task waits for a late response from the server, see [`probe`].
     is_probed: Cell<bool>,
-    /// Whether the server has ever responded to this network namespace. While that is false for a container's
-    /// namespace, the resolver also tries the server from the host, because the container might have no route to it.
+    /// Whether the server has ever answered a query from this network namespace. A container may have no route to the
+    /// server. So until the first answer, the resolver can fall back to querying from the host.
     pub(crate) is_reachable: Cell<bool>,
 }
 

@@ -114,8 +114,8 @@ impl Handler {
         (is_gateway || linux::is_own_address(peer.ip()) == Ok(true)).then_some(networks)
     }
 
-    /// Identifies the client for the limits on concurrent queries and connections. At a gateway, the client is the
-    /// source address. A whole sandbox is one client, `None`.
+    /// Returns the key under which a client's concurrent queries and connections are counted. Sockets on a gateway
+    /// address count by source address. Sockets in a sandbox serve one container, so their key is always `None`.
     fn client(&self, peer: SocketAddr) -> Client {
         (self.place == SocketLocation::Gateway).then(|| peer.ip())
     }
@@ -158,11 +158,11 @@ impl Handler {
         }
     }
 
-    /// Handles a query that this process has forwarded to itself.
+    /// Handles a query that this resolver has forwarded to itself.
     ///
-    /// This happens because many configurations name the gateway as their upstream server, where only this resolver
-    /// listens. The query is then forwarded to the servers in the host's `resolv.conf`. The host's own non-loopback
-    /// addresses are skipped, because they could lead back to this resolver again.
+    /// Many networks name their gateway as the upstream server, but only this resolver listens on the gateway. For such
+    /// a network, the query goes on to the servers in the host's `resolv.conf`. The host's own non-loopback addresses
+    /// are skipped, because they could lead back to this resolver again.
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
@@ -187,8 +187,8 @@ impl Handler {
     /// the servers in the host's `resolv.conf`.
     ///
     /// A sandbox's handler normally queries the servers in `forward` from inside the sandbox. Other queries are sent
-    /// from the host. If all networks of a container are internal, the host must not pass its queries to other
-    /// machines, and therefore queries only servers at the network's gateway addresses.
+    /// from the host. If all of a container's networks are internal, the host queries only servers on the network's
+    /// gateway addresses, so that it leaks no query to other machines.
     fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
         // Use an internal network's upstream servers only if all of the container's networks are internal.
@@ -230,8 +230,8 @@ impl Forwarding {
     /// Queries the upstream servers, and returns the response for the client.
     pub(crate) async fn response(self) -> Vec<u8> {
         match forward(self.attempts).await {
-            // The name belongs to a container, and only a record type such as MX was forwarded. Turn NXDOMAIN into an
-            // empty response, or the client would conclude that the name has no A records either (RFC 8020).
+            // The name exists in a container network, but lacks the requested record type, such as MX. Turn NXDOMAIN
+            // into an empty response, or the client would conclude that the name has no A records either (RFC 8020).
             Some(response) if self.name_exists && Rcode::of(&response) == Rcode::NXDOMAIN => {
                 self.query.response(Rcode::NOERROR, &[])
             }

@@ -64,8 +64,8 @@ impl InheritedSockets {
         self.tcp.remove(&(self.current_netns()?, address))
     }
 
-    /// Returns the inode of the calling thread's network namespace. Returns `None` if no inherited socket is left,
-    /// which saves a stat(2) whenever the resolver binds a socket for a new container.
+    /// Returns the inode of the calling thread's network namespace, for looking up an inherited socket. If no inherited
+    /// socket is left, skips the stat(2) and returns `None`.
     fn current_netns(&self) -> Option<u64> {
         if self.udp.is_empty() && self.tcp.is_empty() {
             return None;

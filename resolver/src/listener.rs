@@ -63,8 +63,8 @@ impl Listener {
 impl Sockets {
     /// Binds the sockets in the calling thread's network namespace, or reuses the previous resolver's sockets.
     pub(crate) fn bind(address: SocketAddr, inherited: &mut InheritedSockets) -> io::Result<Self> {
-        // If `address` is an IPv4 loopback address with a port other than 53, the TCP socket binds 127.0.0.1 instead. A
-        // transparent proxy in the container would intercept TCP connections to every other IPv4 address.
+        // TCP may have to listen at 127.0.0.1 instead of `address`. A transparent proxy in the container intercepts TCP
+        // connections to all IPv4 addresses except 127.0.0.1.
         let tcp_address = netfilter::tcp_socket_address(address);
         let udp = match inherited.take_udp(address) {
             Some(socket) => socket,

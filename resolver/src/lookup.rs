@@ -46,9 +46,9 @@ pub(crate) fn look_up(query: &Query, networks: &[Rc<NetworkIndex>]) -> Lookup {
         };
     }
 
-    // No container has the name. If it is a network's domain, like `dns.podman`, it must not get NXDOMAIN, because
-    // names below it exist. An unknown name below that domain gets NXDOMAIN without being forwarded, because only
-    // containers have names there.
+    // No container has the name. A network's domain, like `dns.podman`, needs special handling:
+    // - The domain itself must not get NXDOMAIN, because the containers' names exist below it.
+    // - An unknown name in the domain gets NXDOMAIN without being forwarded: the domain has only containers.
     if networks.iter().any(|network| network.domain.as_deref() == Some(name)) {
         Lookup::OtherRecords
     } else if networks.iter().any(|network| network.is_in_domain(name)) {

@@ -1,10 +1,11 @@
 //! Redirects a sandbox's DNS queries to the resolver's sockets in that sandbox.
 //!
 //! The sockets avoid port 53, so that the container can run its own DNS server. For example, a UDP query to
-//! 127.0.0.11:53 is redirected to 127.0.0.11:253. Queries to the sandbox's gateways are redirected too, so the resolver
-//! answers at several DNS server addresses. There are two methods:
-//! - Stateless nftables rules, which are preferred, rewrite each query and response. They need one socket per DNS
-//!   server address, because only the socket's port shows which source address a response must get.
+//! 127.0.0.11:53 is redirected to 127.0.0.11:253. Queries to the sandbox's gateways are redirected too.
+//!
+//! There are two methods:
+//! - Stateless nftables rules are preferred. They rewrite each query and response. Each redirected address needs its
+//!   own socket, because the rules restore a response's source address from the socket's port.
 //! - NAT is the fallback. It needs conntrack, which slows all connections of the sandbox.
 //!
 //! A "foreign resolver" is another DNS server that already uses 127.0.0.11 in the sandbox, such as Docker's.
@@ -278,11 +279,10 @@ fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, Stri
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
-/// The evidence is an unconnected UDP socket with that address, and with a port that this resolver does not use for
-/// redirection (`PORTS`). Such a socket proves nothing in two cases:
-/// - `inherited` has a socket on 127.0.0.11:53. Then the socket is this resolver's own, from before an upgrade.
-/// - cnm's rules already redirect 127.0.0.11. Then the socket belongs to a DNS client in the container, not to a
-///   server.
+/// True if all of these conditions hold:
+/// - An unconnected UDP socket is bound to 127.0.0.11, on a port outside of this resolver's `PORTS`.
+/// - This resolver has not `inherited` a socket on 127.0.0.11:53 from before an upgrade.
+/// - cnm's rules do not redirect 127.0.0.11 yet. Once they do, an unknown socket on that address is a DNS client's.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal.
     let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));

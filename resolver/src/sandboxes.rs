@@ -1,8 +1,7 @@
-//! Opens and closes the resolver's sockets in the sandboxes, according to the attachments' sandbox files.
+//! Opens and closes the resolver's sockets in the containers' network namespaces (sandboxes).
 //!
-//! The plugin `dnsname` writes one sandbox file per attachment. The file names the network namespace, and has the
-//! attachment's tag as its file name. A tag identifies an attachment: it consists of hashes of the network name, the
-//! container id and the interface name.
+//! For each container interface (attachment), the plugin `dnsname` writes a sandbox file with the namespace's path. The
+//! file's name, called the tag, consists of hashes of the network name, the container id and the interface name.
 //!
 //! A namespace is identified by its inode and its cookie (`SO_NETNS_COOKIE`). The kernel reuses inodes, but not
 //! cookies.
@@ -145,9 +144,10 @@ impl Sandboxes {
         if peer.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
-    /// Removes stale attachments that have the same namespace inode as `file`, but belong to a deleted namespace whose
-    /// inode the kernel has reused. Call this only while a plugin waits for a response: deleting sandbox files needs
-    /// the DNS lock, which that plugin holds.
+    /// Removes the attachments of deleted network namespaces that had the same inode as the namespace in `file`.
+    ///
+    /// Deleting the attachments' files needs the DNS lock. So call this only during a request from a plugin, which
+    /// holds that lock.
     fn remove_earlier_attachments(&mut self, file: &SandboxFile) -> Result<(), String> {
         let is_earlier = |_: &String, other: &mut SandboxFile| other.inode == file.inode && !other.has_same_netns(file);
         let mut earlier = self.attachments.extract_if(is_earlier);
@@ -156,8 +156,8 @@ impl Sandboxes {
 
     /// Opens or closes the sockets in a sandbox, according to all its attachments.
     fn update_sandbox(&mut self, file: &SandboxFile, peer: Option<i32>) -> Result<(), String> {
-        // The resolver's open sockets keep their namespace alive, so no other live namespace can have its inode. If
-        // `file` has that inode but another netns cookie, it must describe an earlier, deleted namespace.
+        // Refuse `file` if the resolver has sockets in a namespace with the same inode but another netns cookie. The
+        // sockets keep their namespace alive, and live namespaces never share an inode. So `file`'s namespace is gone.
         let open = self.open.get(&file.inode);
         if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
@@ -260,8 +260,10 @@ impl Sandboxes {
         self.open.retain(|_, open| !open.is_visible || open.file.is_at(&open.file.path));
     }
 
-    /// Closes the sockets in deleted sandboxes. A sandbox counts as deleted if its path is gone. If its path was never
-    /// visible in the resolver's mount namespace, it counts as deleted after several calls have found no process in it.
+    /// Closes the sockets in deleted network namespaces.
+    ///
+    /// - If the resolver could see a namespace's path, the namespace counts as deleted once the path is gone.
+    /// - Otherwise, the namespace counts as deleted after several calls have found no process in it.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
         let unseen = self.open.values_mut().filter(|open| !open.is_visible);

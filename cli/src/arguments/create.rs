@@ -39,7 +39,7 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     com.docker.network.bridge.host_binding_ipv4   the address at which ports are published
     com.docker.network.host_ipv4, outbound_addr4  source address of outbound traffic
     com.docker.network.host_ipv6, outbound_addr6
-    isolate                 false: other networks reach all ports
+    isolate                 true (default): other networks reach only published ports
     acceptPublishedPorts    whether published ports are opened in a firewall that drops by default
     ingressRate             limit for the traffic to a container, like 100M for 100 Mbit/s
     egressRate              limit for the traffic from a container
@@ -53,17 +53,17 @@ Driver options (-o). Names on one line are synonyms from Docker, podman and the 
     parent, master
     mode, macvlan_mode
     hostAccess              the host and the containers reach each other
-    hostAddress
-    bclim
+    hostAddress             the host's address for hostAccess
+    bclim                   queue multicasts that have more receivers than this
   ipvlan
     parent, master
     mode, ipvlan_mode
     ipvlan_flag, flag
   overlay
     vni, com.docker.network.driver.overlay.vxlanid_list
-    port
-    underlay
-    controlPlane
+    port                    the UDP port of VXLAN (default: 4789)
+    underlay                the interface or address by which other hosts reach this one
+    controlPlane            overlay-agent (default) or evpn
     hostPrefix              the prefix length of each host's address range
     encrypted               WireGuard encrypts the packets between the hosts
     ingress                 every host publishes the ports of all containers

@@ -42,8 +42,10 @@ const FIRST_NETWORK: [(&str, &str); 3] = [
     ("nerdctl", "cnm network create NAME, then nerdctl run --network NAME IMAGE"),
 ];
 
-/// Installs the plugins, the commands, podman's drivers, the systemd `units`, the completion and the manual pages, and
-/// switches the host to them.
+/// Runs `cnm install`: installs the plugins, the commands, podman's drivers, the systemd `units`, the shell completion
+/// and the manual pages.
+///
+/// Without `--root`, also restarts the daemons and updates the running containers' networking.
 ///
 /// # Errors
 /// If the plugins' binary is not in the same directory as `cnm`, or a file cannot be written. Nothing is changed then.

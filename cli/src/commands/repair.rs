@@ -62,8 +62,8 @@ pub(super) fn repair_containers(
     style: Style,
 ) -> Result<Repaired, Error> {
     let dry_run = mode == RepairMode::DryRun;
-    // Fetch the containers' names and ports from Docker. A dry run fetches only what was never fetched. A real repair
-    // fetches everything again, because Docker does not notify its network driver when it renames a container.
+    // Fetch the containers' names and ports from Docker. A dry run asks only about new containers. A real repair asks
+    // about all containers, because Docker does not tell its network driver when a container is renamed.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
         // Also fetch the missing names of all Docker networks.

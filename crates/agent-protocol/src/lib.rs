@@ -312,9 +312,9 @@ pub enum Response {
     Tunnel {
         /// The local address for the VXLAN device: normally the address at which other hosts reach this agent.
         ///
-        /// `None` tells the plugin to take an address of the default route's interface. The agent responds so if
-        /// another host's VXLAN address may differ from that host's agent address, as with versions before 0.2.0. All
-        /// hosts then use the same underlay network.
+        /// `None` tells the plugin to take an address of the default route's interface. The agent sends `None` if
+        /// another host might use different addresses for VXLAN and for its agent, as versions before 0.2.0 can. This
+        /// keeps all VXLAN devices in the same underlay network.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

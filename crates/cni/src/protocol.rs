@@ -51,8 +51,9 @@ pub const STRICT_PORTS: &str = "cnm.dev/strict-ports";
 /// and Docker drivers send the key; runtimes do not.
 pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
-/// The key in `ipam.args` with which `host-local` gives a restarted or replaced container its earlier address. It is in
-/// `args` because the reference plugin and earlier releases ignore that object without a warning.
+/// The key in `ipam.args` that makes `host-local` give a restarted or replaced container its earlier address.
+///
+/// The key is in `args` because the reference plugin and earlier cnm releases ignore `args` without a warning.
 pub const STABLE_ADDRESSES: &str = "stableAddresses";
 
 /// What the plugin's process prints, and its exit status.

@@ -157,11 +157,11 @@ impl Directory {
         remove(&self.sandboxes().join(tag))
     }
 
-    /// Returns the DNS domain of a network, or an empty string if it has no domain. `name` is the file name of the
-    /// network.
+    /// Returns the saved DNS domain of a network. An empty string means that the network has no domain. `name` is the
+    /// file name of the network.
     ///
-    /// COMPAT(0.1.0): returns `None` if the domain was never saved. That release and earlier ones did not save it, so
-    /// it is missing until a later release connects a container to the network.
+    /// COMPAT(0.1.0): cnm 0.1.0 and earlier did not save the domain. For their networks, the result is `None` until a
+    /// later release connects a container.
     #[must_use]
     pub fn read_domain(&self, name: &str) -> Option<String> {
         Some(read(&self.domains().join(name)).ok()??.trim_end().to_owned())

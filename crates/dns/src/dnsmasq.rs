@@ -1,8 +1,8 @@
-//! Takes over the names of containers that podman's own plugin `dnsname` has connected (podman 3 and 4). That plugin
-//! runs a `dnsmasq` for each network, and has the names in a file like `/etc/hosts`.
+//! Keeps the DNS names of running containers when a host switches from podman's plugin `dnsname` (podman 3 and 4) to
+//! cnm's plugin `dnsname`.
 //!
-//! Both plugins have the same name, so a host can switch to cnm while containers run. cnm's first ADD in a network then
-//! copies the names from that file, and stops the `dnsmasq`.
+//! podman's plugin runs a `dnsmasq` for each network, and lists the containers in a file like `/etc/hosts`. cnm's first
+//! ADD in a network copies the names from that file, and stops the `dnsmasq`.
 
 use std::env;
 use std::fs;

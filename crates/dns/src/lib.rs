@@ -50,7 +50,7 @@ pub struct HostDns {
 
 impl HostDns {
     /// Creates the handle for one plugin call. `sandbox` is the path of the container's network namespace. With
-    /// `keeps_sandbox`, it does not replace a path that an earlier ADD has saved.
+    /// `keeps_sandbox`, a path saved by an earlier ADD takes precedence over `sandbox`.
     #[must_use]
     pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
@@ -220,8 +220,8 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file: the resolver would read all networks again. But the file's name depends
-            // on the option `internal`, so delete a stale file from before a change of that option.
+            // Do not rewrite an unchanged file: the resolver would read all networks again. Only delete the network's
+            // old file, which can remain under another name after the option `internal` has changed.
             directory.remove_other_kind(name, network)?;
         } else {
             directory.write(name, network)?;

@@ -117,8 +117,8 @@ pub struct NetworkFile {
     local: Vec<String>,
     /// The lines of containers on other hosts.
     ///
-    /// COMPAT(0.1.0-beta): cnm stores these lines in a separate file for each host. They are copied here because
-    /// 0.1.0-beta uses aardvark-dns, which reads only the network's file.
+    /// COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's file. While aardvark-dns
+    /// runs, cnm copies these lines here from their usual place, a separate file for each host.
     pub(crate) remote: Vec<String>,
 }
 

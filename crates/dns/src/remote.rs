@@ -23,8 +23,8 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces all remote containers of a network with `entries`. A host's existing entries stay if `keeps` returns
-    /// true for the host's tunnel address.
+    /// Writes `entries` as a network's remote containers. `keeps` gets each host's tunnel address, and returns whether
+    /// that host's old entries stay as well.
     pub fn set_remote(
         &self,
         network: &str,
@@ -67,9 +67,9 @@ impl Directory {
             text.push_str(&text_of(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's main file, so remote
-        // entries are copied there. The copies outlive aardvark-dns. So update that file after every removal (`old`),
-        // or a removed container's name would still resolve.
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, needs copies of the remote entries in the
+        // network's main file. The copies stay after aardvark-dns exits. So also update them whenever entries are
+        // removed (`old`), or a removed container's name would still resolve.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

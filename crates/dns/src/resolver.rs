@@ -28,7 +28,7 @@ pub(crate) fn find_program() -> Result<PathBuf, KernelError> {
 /// Makes the resolver reread its files if they have changed, in case a plugin was killed before it could report a
 /// change. Returns whether the resolver is running.
 pub(crate) fn catch_up(directory: &Directory) -> Result<bool, KernelError> {
-    // The resolver of cnm 0.1.0 does not know the request `catch-up`, so `update_outdated` sends it `update` instead.
+    // The resolver of cnm 0.1.0 does not know `catch-up`. `update_outdated` falls back to the request `update`.
     Ok(ask_unless_outdated(directory, "catch-up")?.is_some() || upgrade::update_outdated(directory)?)
 }
 
@@ -52,7 +52,8 @@ pub(crate) fn update(directory: &Directory, tag: &str) -> Result<(), KernelError
     }
 }
 
-/// Starts the resolver, and waits until it accepts requests. It replaces a running DNS server of an earlier release.
+/// Starts the resolver, and waits until it accepts requests. If the DNS server of an earlier release is running, the
+/// new resolver replaces it.
 pub fn start_resolver(program: &Path) -> Result<(), KernelError> {
     let directory = Directory::unlocked();
     upgrade::stop_aardvark(&directory)?;

@@ -56,11 +56,10 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
 }
 
-/// Copies the DNS entries of remote containers, which are kept in one file per host, into the network file.
-/// aardvark-dns, the DNS server of cnm 0.1.0-beta, reads only the network file.
+/// Updates the remote containers in the network file, for aardvark-dns (the DNS server of cnm 0.1.0-beta).
 ///
-/// If aardvark-dns is not running, removes all remote entries from the file instead, including the entries that the
-/// `overlay-agent` of 0.1.0-beta wrote.
+/// - If aardvark-dns is running, copies their entries from the per-host files, which aardvark-dns does not read.
+/// - Otherwise, removes all remote entries from the network file, even if the `overlay-agent` of 0.1.0-beta wrote them.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();

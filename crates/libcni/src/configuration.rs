@@ -291,8 +291,10 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 
 /// Reads all networks in a directory, and adds the built-in networks. A missing directory counts as empty.
 ///
-/// If two files define the same network, the first one is used. Lists of plugins come before single plugins, as in
-/// libcni. If the user may not read the directory, the directory itself is listed in `invalid_files`.
+/// The `.conflist` files are read before the `.conf` and `.json` files, as in libcni. If two files define the same
+/// network, `add_network` chooses one, normally the first.
+///
+/// If the user may not read the directory, the directory itself is listed in `invalid_files`.
 ///
 /// # Errors
 /// Code 5 if the directory cannot be read for a reason other than permissions.

@@ -57,7 +57,7 @@ const OWN_KEYS: &[OwnKey] = &[
     OwnKey::new("portmap", "defaultHostIP", Safety),
     OwnKey::new("portmap", "ingress", Feature).unless("false"),
     // With this key, `ptp` adds `unreachable` routes that keep packets for pod subnets off the host's default route.
-    // The key is not `Safety`, because cnm's Kubernetes daemon adds these routes, too.
+    // Ignoring the key loses only a `Feature`, because cnm's Kubernetes daemon adds the same routes.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
     OwnKey::new("tuning", "unreachable", Safety),
 ];

@@ -219,14 +219,14 @@ pub fn attach(
     attachment: &Attachment,
     ifname_state: IfnameState,
 ) -> Result<Object, Error> {
-    // Prefer cnm's plugins in `CNI_PATH` if the network has keys that only cnm supports. Fail if another project's
-    // plugin would still run, and ignore such a key.
+    // If the network has keys that only cnm supports, prefer cnm's plugins in `CNI_PATH`. Fail if such a key would
+    // still go to another project's plugin, which would ignore it.
     let runtime = &runtime.for_network(network);
     runtime.refuse_ignored_keys(network)?;
 
     let chain = PluginChain::new(runtime, network, attachment)?;
-    // Save the attachment before ADD, so that a later DEL can clean up if this process is killed. Skip this if the
-    // interface already exists, because that DEL would delete somebody else's interface.
+    // If the interface name is free, save the attachment before ADD, so that a later DEL can clean up if this process
+    // is killed. If the name is taken, such a DEL would delete somebody else's interface.
     if ifname_state == IfnameState::Free {
         runtime.cache.write(attachment)?;
     }

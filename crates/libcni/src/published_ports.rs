@@ -98,7 +98,8 @@ impl CurrentNetworks {
 
 /// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES`].
 ///
-/// Creates no new file if the value equals `saved_value`, with which the repaired container was connected.
+/// `saved_value` is the value from the repaired container's ADD. The file is written if the two values differ, or if
+/// the file already exists.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
     let value = setting_of(network);
     let record = record_path(network);

@@ -1,11 +1,10 @@
 //! Checks and repairs one attachment.
 //!
-//! Each plugin's CHECK compares the kernel's state with the saved result. If CHECK reports a difference, the plugin is
-//! called again with REPAIR, a command that cnm adds to CNI. Other projects' plugins never get that command.
+//! Each plugin's CHECK compares the kernel's state with the saved result. If one of cnm's plugins reports a difference,
+//! it is called again with REPAIR, a command that cnm adds to CNI. Other projects' plugins get only CHECK.
 //!
-//! cnm's plugins are called only for links that they have created, which are recognised by their name or alias. Any
-//! other link shows that the container's runtime uses another project's plugins, whose DEL would not remove what cnm
-//! has restored.
+//! If another project's plugin has created the container's link, cnm's plugins are skipped: the other project's DEL
+//! would not remove what they restore. cnm recognises its own links by their name or alias.
 
 use cni::{Code, Command, Error, HOST_ONLY, OWN_IPAM_ONLY, REPAIR, Version};
 use model::{ACCEPT_PUBLISHED_PORTS, Netns};
@@ -83,8 +82,8 @@ pub fn repair(
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
         report.not_checked = Some("the network's main plugin is not cnm's".into());
     }
-    // If the container has renamed its interface, leave that interface alone, and check only the host's side. That
-    // requires a veth pair that cnm has created; without one, skip the container.
+    // Leave an interface alone if the container has renamed it. If it is part of a veth pair that cnm has created,
+    // check only the host's side. Otherwise skip the container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     if is_renamed && !matches!((endpoint.link_state, &endpoint.link), (LinkState::Marked, Some((Netns::Host, _)))) {
@@ -108,8 +107,9 @@ pub fn repair(
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
     let result = chain.saved_result();
-    // Repair only if the namespace certainly belongs to this container. `/proc/PID/ns/net` may not, because PIDs are
-    // reused. Finding the container's interface there is the proof, but plugins like `none` create no interface.
+    // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
+    // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin like
+    // `none`, there is no interface to find (`NotNeeded`).
     let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
@@ -127,12 +127,10 @@ pub fn repair(
 
         let mut request = chain.request(plugin, result.as_ref());
         let is_own = runtime.is_own_plugin(&plugin.name);
-        // Skip a plugin in two cases:
-        // - It is cnm's, but another project's plugin has connected the container.
-        // - It is another project's, and has a third-party IPAM plugin. A repair never calls such an IPAM plugin, and
-        //   only cnm's plugins can be told to leave out that call.
-        //
-        // Skip all plugins if `netns` is empty, which means that ADD's path may lead to another container by now.
+        // Skip these plugins:
+        // - cnm's plugins, if another project's plugin has connected the container.
+        // - Another project's plugin that would call a third-party IPAM plugin. A repair must not cause such a call.
+        // - All plugins, if `netns` is empty. The namespace path saved at ADD may then belong to another container.
         let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());
@@ -148,8 +146,8 @@ pub fn repair(
         }
 
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
-        // If the network's file is missing or invalid, the current value of `acceptPublishedPorts` is unknown. The
-        // administrator may have set it to false since ADD. So do not repair a firewall that is correct for false.
+        // If the network's file is missing or invalid, cnm cannot tell whether the administrator has turned
+        // `acceptPublishedPorts` off since ADD. So skip the repair if CHECK succeeds with the setting turned off.
         let is_uncertain = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
         if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
             continue;

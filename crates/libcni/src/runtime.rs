@@ -190,10 +190,10 @@ impl Runtime {
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
 
-    /// Sets `acceptPublishedPorts` in `network`, a configuration that was saved at ADD, to the
-    /// [current value](crate::published_ports) in the network's file.
+    /// Copies the [current value](crate::published_ports) of `acceptPublishedPorts` from the network's file into
+    /// `network`, a configuration that was saved at ADD.
     ///
-    /// If that file cannot be read, uses a saved value and returns `Certainty::MayBeOutdated`.
+    /// If the file cannot be read, uses the last known value and returns `Certainty::MayBeOutdated`.
     pub fn update_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),

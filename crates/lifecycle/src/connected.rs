@@ -21,8 +21,8 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     let mut in_sandboxes = Vec::new();
     // The closure always returns `false`, so that the search visits every link.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
-        // Record which namespaces still exist, because a veth on the host does not prove it: while the kernel deletes a
-        // namespace, it lists no links in the namespace, but still lists their veth peers on the host.
+        // A namespace that has links still exists. A host-side veth is no such proof: the kernel keeps listing the veth
+        // while the peer's namespace is being deleted.
         existing.insert(other.netns_id);
         // Skip links that cnm creates only on a host: host-side veths and `bandwidth`'s ifb devices. A namespace with
         // such links is not a sandbox but a nested host, such as a cluster node that runs in a container.

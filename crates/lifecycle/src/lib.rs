@@ -3,10 +3,12 @@
 //! Drivers describe networks and endpoints as values of the crate `model`. This crate creates, compares and deletes the
 //! described objects through [`model::Kernel`]. It knows no driver, and makes no system call.
 //!
-//! A *verb* is one of the commands above; REPAIR is cnm's extension of CNI. A *driver* is a plugin that creates the
-//! container's interface, such as `bridge`. A *sandbox* is a container's network namespace, and an *endpoint* is the
-//! container's interface in one network. An *owner* identifies an endpoint by network name, container id and interface
-//! name. A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
+//! - A *verb* is one of the commands above. REPAIR is cnm's extension of CNI.
+//! - A *driver* is a plugin that creates the container's interface, such as `bridge`.
+//! - A *sandbox* is a container's network namespace.
+//! - An *endpoint* is the container's interface in one network.
+//! - An *owner* identifies an endpoint by network name, container id and interface name.
+//! - A firewall *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules.
 //!
 //! | module | contents |
 //! |---|---|

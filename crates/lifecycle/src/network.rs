@@ -48,8 +48,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
 fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLinks) -> Result<bool, Error> {
     let group = network_group(name);
     Ok(match endpoint_links {
-        // This network creates no container interfaces, so it has no bridge or rules to delete either. Return true, so
-        // that the caller skips the clean-up.
+        // A network without container interfaces has no bridge or rules to delete. Pretend that the network is in use,
+        // so that the caller skips the clean-up.
         EndpointLinks::None => true,
         // The bridge index 0 searches all links of the host.
         EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
@@ -88,8 +88,8 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
     failures.into_result()
 }
 
-/// Deletes all links, routes and rules that cnm has created for the network, even under an earlier configuration. Does
-/// nothing if a container is still connected, for example to the former bridge.
+/// If no container is connected on this host, deletes all links, routes and rules that cnm has created for the network.
+/// This includes objects from an earlier configuration, such as a former bridge.
 fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     let group = network_group(name);
     let is_created = created_for(name);

@@ -26,8 +26,7 @@ impl Scope {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),
-            // Keep only the published ports. This scope also covers the container's link and addresses, but CHECK takes
-            // them from prevResult, not from `resources`.
+            // The link and its addresses need not stay in `resources`, because CHECK takes them from prevResult.
             Self::Essentials => matches!(resource, Resource::Firewall(Intent::Publish(_))),
         });
     }
@@ -53,9 +52,8 @@ fn is_in_sandbox(resource: &Resource) -> bool {
         | Resource::BridgeEntries(_)
         | Resource::Firewall(_)
         | Resource::Shaping(_) => false,
-        // These resources have nftables tables in the sandbox. Return false anyway, so that a repair with `Scope::Host`
-        // restores the tables. That scope respects a container's deliberate changes, but a container deletes these
-        // tables only by accident, with `nft flush ruleset`.
+        // Let `Scope::Host` restore these resources, although their nftables tables are in the sandbox. A container
+        // deletes these tables only by accident, with `nft flush ruleset`.
         Resource::Dns(_) | Resource::IngressTarget(_) => false,
     }
 }

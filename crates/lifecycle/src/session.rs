@@ -73,8 +73,8 @@ impl<'kernel> Session<'kernel> {
         Some(&cached.link)
     }
 
-    /// Looks up a link for the result of ADD. A bridge that cnm has not created is looked up again, because it may have
-    /// no fixed MAC address, and then may have taken the MAC address of its new port.
+    /// Looks up a link for the result of ADD. Bypasses the cache for a bridge that cnm has not created, because adding
+    /// a port can change such a bridge's MAC address.
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })

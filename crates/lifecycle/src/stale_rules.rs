@@ -46,8 +46,7 @@ pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwn
     delete(kernel, Untraceable::OfOwnNetworks)
 }
 
-/// Deletes the firewall rules of networks, endpoints, containers and subnets that are gone and that `is_selected`
-/// accepts. Returns whose rules were deleted.
+/// Like `delete_stale_rules`, but deletes a rule only if `is_selected` returns true for its owner.
 pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
@@ -102,8 +101,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         // `is_traceable` means that cnm has certainly created the rules, and knows which link to look for.
         let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
         let may_delete = is_managed || untraceable == Untraceable::All;
-        // Keep rules that name neither an interface nor an address, because their container cannot be looked for. Rules
-        // for a whole network are the exception: link groups and aliases show whether the network exists.
+        // Rules can count as stale only if their owner can be looked for. A network is found by link groups and
+        // aliases. For any other owner, the rules must name an interface or an address.
         let has_location = rule_owner.device.is_some()
             || rule_owner.address.is_some()
             || matches!(rule_owner.id, RuleOwnerId::Network(_));
@@ -114,9 +113,9 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // A macvlan or ipvlan container has no link on the host. So also look in the other namespaces for links whose alias
-    // or group shows that a container or network still exists. Skip veth, ifb and VXLAN devices there: only another cnm
-    // that runs inside that namespace would have set their marks.
+    // A macvlan or ipvlan container has no link on the host, so also collect the marks (aliases and link groups) in
+    // other namespaces. Skip veth, ifb and VXLAN devices: in another namespace, their marks can only come from a second
+    // cnm that runs there.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
             marks.add(&other.link);

@@ -6,9 +6,8 @@ use model::{Kernel, Link, LinkKind, LinkName, Netns};
 /// Returns the host's end of a veth pair whose other end is `inner`, a link of the sandbox. `None` if `inner` is no
 /// veth, or its other end is not on the host.
 ///
-/// A veth's `parent` is the index of its other end. Matching indices do not prove that two links are a pair: root in a
-/// container can choose the index of both ends of a veth pair. So the kernel must also say that the other end of the
-/// host's link is in this sandbox (`parent_netns`).
+/// A veth's `parent` is the index of its peer. Comparing indices is not enough, because root in a container can create
+/// a veth pair with any indices. So the host link's `parent_netns` must also be this sandbox.
 pub(crate) fn host_end(kernel: &mut dyn Kernel, inner: &Link) -> Result<Option<Link>, Error> {
     if inner.kind != LinkKind::Veth {
         return Ok(None);

@@ -40,8 +40,8 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     }
     let is_loadable = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
-        // `exist_only_of_kind` is the filtered link dump: it is true if the kernel already knows the kind.
-        // `rtnl-link-<kind>` is the module alias that the kernel passes to modprobe(8) for a kind of link.
+        // `exist_only_of_kind` returns true if the kernel already knows this kind of link. Otherwise the kernel would
+        // have to load a module, which it requests by the alias `rtnl-link-<kind>`.
         Some(kind) => Ok(link::exist_only_of_kind(sockets, kind)? || is_loadable(&format!("rtnl-link-{kind}"))),
         None => Ok(is_loadable(module)),
     }

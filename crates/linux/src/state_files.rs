@@ -54,7 +54,7 @@ fn is_missing(error: &io::Error) -> bool {
 
 impl StateFiles for HostStateFiles {
     fn read(&mut self, directory: &str, name: &str) -> Result<Option<String>, KernelError> {
-        // Under RootlessKit, `run_path` replaces a directory of root in `/run` with the user's own directory.
+        // Under RootlessKit, `/run/NAME` may belong to the host's root user. `run_path` then uses `/run/NAME.rootless`.
         match fs::read(run_path(directory).join(name)) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
             Err(error) if is_missing(&error) => Ok(None),

@@ -127,13 +127,13 @@ pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
     Ok(name.filter(|name| !name.is_empty()).map(str::to_owned))
 }
 
-/// Returns whether the default route `route` may take precedence over a default route that the container has from
-/// another network, as with the reference plugins.
+/// Returns whether the default route `route` may override the container's default route from another network.
 ///
-/// It may in a Kubernetes pod, or if `ipam.routes` explicitly names the route's gateway.
+/// Overriding, which is what the reference plugins do, is allowed in two cases:
+/// - The container is a Kubernetes pod.
+/// - The user has named the route's gateway in `ipam.routes`.
 ///
-/// This reads the configuration and not the IPAM result, because only the configuration shows that the user has chosen
-/// the gateway: `dhcp` and `isDefaultGateway` put a gateway into every route of the result.
+/// The IPAM result cannot show the user's choice, because `dhcp` and `isDefaultGateway` put a gateway into every route.
 #[must_use]
 pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
     // Recognize a pod by `K8S_POD_UID`, because podman and `cnm connect` also pass `K8S_POD_NAME`.

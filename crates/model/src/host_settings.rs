@@ -15,9 +15,8 @@ pub struct HostSettings {
     pub group: u32,
     /// Whether the link was up (`IFF_UP`).
     pub up: bool,
-    /// The alias (`IFLA_IFALIAS`) that the link had before ADD. ADD overwrites the alias with these saved settings, and
-    /// appends the original text. If the result would exceed the kernel's limit of 255 bytes, the original text is left
-    /// out and cannot be restored.
+    /// The link's original alias (`IFLA_IFALIAS`). ADD saves this text at the end of the link's new alias, if the total
+    /// fits into the kernel's 255 bytes. Otherwise the original alias is lost.
     pub alias: String,
 }
 

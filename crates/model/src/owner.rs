@@ -1,12 +1,12 @@
 //! Link names, link groups and tags by which DEL and GC find an attachment's objects in the kernel.
 //!
-//! An object's *owner* is the attachment that it belongs to, identified by network name, container id and interface
-//! name. A *tag* is a pair of hashes of these values, stored in link aliases and firewall comments. Everything here is
-//! computed from the three values, so no state file is needed.
+//! All are computed from the network name, container id and interface name, so no state file is needed.
 //!
-//! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`), and an *alias* is a
-//! link's free-form description (`ip link set eth0 alias TEXT`). An *endpoint* is the link of one attachment, such as
-//! a container's veth.
+//! - An object's *owner* is the attachment that the object belongs to.
+//! - An *endpoint* is the link of one attachment, such as a container's veth.
+//! - A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`).
+//! - An *alias* is a link's free-form description (`ip link set eth0 alias TEXT`).
+//! - A *tag* is a pair of hashes that identifies the owner in aliases and firewall comments.
 
 use std::fmt;
 
@@ -336,11 +336,12 @@ impl OwnerTag {
         cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Like `shared_comment`, returns the firewall comment for an object of the whole `network`, but includes a hash of
-    /// the string `of`.
+    /// Returns the firewall comment for an object of the whole `network`, including a hash of the string `of`.
     ///
-    /// For an overlay, `of` lists the hosts that may send VXLAN packets, so that ADD can compare one hash instead of
-    /// each host. If a control plane such as `overlay-agent` finds the hosts, `of` is the control plane's name.
+    /// An overlay uses the hash to record which hosts may send VXLAN packets:
+    ///
+    /// - If the hosts are configured, `of` lists them. ADD can then compare one hash instead of each host.
+    /// - If a control plane such as `overlay-agent` finds the hosts, `of` is the control plane's name.
     #[must_use]
     pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
         cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)

@@ -23,7 +23,7 @@ pub const PREPARE: &str = "prepare";
 /// The request that ADD sends once the pod has its addresses. `cnm-kubernetes` adds the addresses to the policies'
 /// nftables sets, and deletes conntrack entries from their previous use.
 pub const ADMIT: &str = "admit";
-/// The request that tells `cnm-kubernetes` that the records have changed.
+/// The request that tells `cnm-kubernetes` that the pods' files in `RECORDS` have changed.
 ///
 /// The plugin sends it after deleting a pod, or after connecting a pod whose namespace has no NetworkPolicy. The plugin
 /// does not wait for the response.

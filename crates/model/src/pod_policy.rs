@@ -48,8 +48,7 @@ pub enum Condition {
     /// The string has the port's name and the selector of the pods that receive the connection: `http of pods […] …`.
     /// For ingress, these are the pods to which the policy applies; for egress, the rule's destination pods.
     ///
-    /// The whole `Condition` is a key of [`Ruleset::members`]. The value lists each such pod's address, with the number
-    /// that the pod gives to the port.
+    /// Each pod can give the port a different number. [`Ruleset::members`] lists the pods' addresses and port numbers.
     NamedPort(Protocol, String),
     /// The other end of the connection has an address in one of these ranges, each given as (first, last).
     AddressRanges(Vec<(IpAddr, IpAddr)>),

@@ -232,8 +232,8 @@ impl PodRules {
 
     /// Returns rules that keep pod traffic from entering or leaving the node unencrypted.
     ///
-    /// The rules drop a packet with a pod's address, unless its `interface` is the tunnel, a local pod's veth or `lo`.
-    /// `match_address` selects whether they test the source or the destination address.
+    /// Packets pass if their `interface` is the tunnel, a local pod's veth or `lo`. Other packets are dropped if they
+    /// have a pod's address. `match_address` selects the source or the destination address.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
         let mut rules = vec![unchanged(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
@@ -318,9 +318,9 @@ impl VxlanEndpoint {
         // In IPv4, accept other nodes' VXLAN packets even if this node sends nothing through the tunnel. Other nodes
         // may still use the tunnel while the cluster changes its routing mode.
         //
-        // In IPv6, that would be unsafe. A pod on node A could send this node a VXLAN packet with A's source address.
-        // If A does not use the tunnel, A filters VXLAN only in the input hook, which forwarded packets do not pass.
-        // A's kernel refuses to forward a packet with its own source address in IPv4, but not in IPv6.
+        // In IPv6, that would be unsafe: a pod could forge its node's source address. The kernel refuses to forward
+        // such a packet only in IPv4. A node that does not use the tunnel would not drop the packet either, because it
+        // filters VXLAN only in the input hook.
         if self.is_used || !family.is_v6() {
             let reason = format!("from a node to {} on {}", self.address, self.uplink);
             rules.push(from_node().iifname(&self.uplink).verdict(Verdict::Accept).comment(&reason));

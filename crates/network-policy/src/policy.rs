@@ -28,7 +28,7 @@ pub(crate) struct Policy {
     pub(crate) subjects: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
-    /// The definitions of the address sets that the conditions in `permits` match, such as the pods with a label.
+    /// For each condition in `permits` that uses an address set: the set's definition, such as "pods with this label".
     pub(crate) groups: BTreeMap<Condition, Group>,
     /// A message for each part of the policy that cannot be parsed. Such a part allows nothing.
     pub(crate) errors: Vec<String>,

@@ -60,8 +60,8 @@ pub fn ipam_driver(network: &NetworkConfig) -> &str {
     }
 }
 
-/// Returns the name of the bridge through which the host routes a network's packets. `ptp` has no bridge, so for it the
-/// result is `veth`, the common prefix of its host interfaces. `None` if the host does not route the packets.
+/// Returns the interface through which the host routes a network's packets: the bridge's name, or for `ptp` the name
+/// prefix `veth`. `None` if the host does not route the packets.
 pub(crate) fn forwarding_device(network: &NetworkConfig) -> Option<String> {
     if network.main_plugin().kind() == PluginKind::Ptp {
         return Some("veth".into());

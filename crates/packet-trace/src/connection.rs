@@ -100,8 +100,8 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
 /// The sending side of a traced connection.
 struct Client<'a> {
     host: &'a Namespace,
-    /// The namespace that sends the probe. A probe that borrows another machine's address is instead injected at the
-    /// interface in `arrival`.
+    /// The namespace that sends the probe if `arrival` is `None`. Otherwise the probe imitates a packet from another
+    /// machine, and is injected at the interface in `arrival`.
     origin: &'a Namespace,
     arrival: Option<Arrival<'a>>,
     probe: Probe,
@@ -120,10 +120,10 @@ impl Client<'_> {
     /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
-        // A signature is the byte pattern of one kind of packet, such as the scout (`Role::Request`) or its reply.
+        // Trace the extra probe `scout` and the answers to it. Each is recognised by a byte pattern, its signature.
         let mut session = Session::new(scout.signatures());
-        // The tracer drops these packets before they leave the host or reach a socket. Only a scout that is wrapped in
-        // VXLAN passes, because the host must unwrap it before NAT can apply.
+        // While the probe is wrapped in VXLAN, let it pass: the host must unwrap it before NAT can apply. Drop all
+        // other traced packets before they leave the host or reach a socket.
         session.watch(self.host, &|signature| match signature.role {
             Role::Request if signature.is_tunnelled => Stop::Never,
             _ => Stop::BeforeDelivery,
@@ -139,8 +139,8 @@ impl Client<'_> {
         session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
 
         let path = session.path(Role::Request);
-        // If the scout was not dropped, it may have opened a connection. Give the real probe another source port, so
-        // that it starts a new connection.
+        // If the extra probe `scout` was not dropped, it may have opened a connection. Give the real probe another
+        // source port, so that it starts a new connection.
         if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }

@@ -64,8 +64,9 @@ impl<'a> Entrance<'a> {
     /// Keeps a test packet out of the queues of rate limits. If the bridge port has a rate limit, the packet is
     /// injected at the bridge instead. Returns `None` if `device` itself has a rate limit.
     ///
-    /// During a trace, temporary firewall rules drop the test packet before it reaches a real server. A rate limit for
-    /// incoming packets is a queue on an ifb device, where the packet could wait until those rules are gone.
+    /// A rate limit queues incoming packets on an ifb device. A test packet could wait in that queue until the trace
+    /// has ended. It could then reach a real server, because the firewall rules that drop it exist only during the
+    /// trace.
     pub(crate) fn avoid_queues(mut self, host: &Namespace) -> Result<Option<Self>, Error> {
         if host.links.values().all(|link| link.kind != LinkKind::Ifb) {
             return Ok(Some(self));

@@ -74,9 +74,8 @@ impl<'a> HostProbes<'a> {
         }
 
         let id = random();
-        // Collect the byte patterns (signatures) that let the tracer recognise a probe. They match `id`, which all
-        // probes share, so one dummy probe per family and protocol yields the patterns for all. Skip the patterns for
-        // VXLAN packets and for a specific address.
+        // Collect the byte patterns (signatures) by which the tracer recognises probes. All probes carry the same `id`,
+        // so the patterns of a dummy probe also match the real probes of its family and protocol.
         let mut signatures = Vec::new();
         for any in [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()] {
             let any = SocketAddr::new(any, 0);
@@ -152,12 +151,12 @@ impl<'a> HostProbes<'a> {
         if is_conclusive { lost } else { Ok(None) }
     }
 
-    /// Simulates a remote machine's reply to a container's probe. `exit` has that packet's output link and its
-    /// headers after NAT. Returns why the reply does not reach the container, if it is lost.
+    /// Simulates a remote machine's reply to a container's probe. If the reply is lost, returns the cause. `exit` has
+    /// the probe's output link, and the probe's headers after NAT.
     fn probe_reply(&mut self, container: Entrance<'_>, probe: Probe, exit: Checkpoint) -> Result<Option<Cause>, Error> {
         let Some(device) = self.host.links.get(&exit.output) else { return Ok(None) };
-        // Send the probe again, because its conntrack entry did not exist the first time. Firewall rules can then
-        // set their `ct mark` on the entry.
+        // The caller has sent the probe once, and only then created its conntrack entry. Send the probe again, so that
+        // firewall rules can set their `ct mark` on the entry.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
         let uplink = Entrance::of_machine(self.host, &self.entries, device, probe.destination.ip())?;
@@ -213,8 +212,8 @@ impl<'a> HostProbes<'a> {
         packet: &[u8],
     ) -> Result<Vec<Hop<'a>>, Error> {
         let name = &entrance.device.name;
-        // In a rate limit's queue, the probe could wait until the tracer's chains are deleted. Nothing would drop it
-        // then, and it would reach a real server.
+        // Keep the probe out of the queues of rate limits. A queued probe could outlast the temporary nftables chains
+        // that must drop it, and would then reach a real server.
         let entrance = entrance.avoid_queues(self.host)?;
         let entrance =
             entrance.ok_or_else(|| Error::internal(format!("not probed, because {name} has a rate limit")))?;
@@ -261,9 +260,9 @@ impl<'a> HostProbes<'a> {
             error: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
-        // A probe that was last seen at the end of a hook (`Position::Last`) was lost between two hooks. That does not
-        // prove that real packets are lost: an IPsec policy drops the injected reply because it is not encrypted, but
-        // would accept a real reply. So replace `Untraced`, which blames this host, by `Unknown`, which does not.
+        // If the probe has vanished between two netfilter hooks, real packets may still pass. For example, an IPsec
+        // policy drops the injected, unencrypted reply, but accepts a real one. So report `Unknown`, because `Untraced`
+        // would count as a fault of this host.
         if cause.kind == CauseKind::Untraced && path.last().is_some_and(|hop| hop.checkpoint.position == Position::Last)
         {
             cause.kind = CauseKind::Unknown;

@@ -85,12 +85,12 @@ pub(crate) struct Probe {
     pub(crate) destination: SocketAddr,
     /// The random value by which the trace recognises this packet and its reply, even after NAT.
     pub(crate) id: u32,
-    /// A serial number for TCP and UDP probes. A series of probes can share one `id`, so that the same nftables rules
-    /// match them all. This number tells them apart.
+    /// A serial number that distinguishes TCP or UDP probes with the same `id`. Probes share an `id` so that the same
+    /// nftables rules match them all.
     ///
-    /// A UDP probe is a DNS query, and stores this number in the header field ARCOUNT. The query has no
-    /// additional records, so it is valid DNS only if the number is 0. That suffices: `cnm trace` always uses 0, and
-    /// the numbered probes of `cnm status` are dropped before they reach a server.
+    /// A UDP probe stores the number in ARCOUNT of its DNS query, so any number but 0 makes the query invalid. No
+    /// server sees such a query: `cnm trace` always uses 0, and the numbered probes of `cnm status` are dropped on the
+    /// way.
     pub(crate) number: u16,
     /// The length to which a UDP or ICMP packet is padded.
     pub(crate) size: u16,

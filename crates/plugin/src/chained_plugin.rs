@@ -64,7 +64,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
-        // A deleted sandbox is no error. If `opened` is an error, still clean up the host, and report it at the end.
+        // `opened` is an error if `CNI_NETNS` is the host's namespace. Clean up anyway, and report the error last.
         let (sandbox, opened) = call::remaining_sandbox(request, Isolation::Private);
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let mut failures = Failures::default();

@@ -65,8 +65,9 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
 /// `variables` (`CNI_COMMAND` and others) are added to the inherited environment. `stdin` is the configuration.
 ///
 /// # Errors
-/// The error of the plugin, with its code, message and details. If it prints none, an error with the text of libcni.
-/// Code 999 if it cannot be started.
+/// - The error that the plugin prints, with its code, message and details.
+/// - If the plugin fails without printing an error, the message that libcni would report.
+/// - Code 999 if the plugin cannot be started.
 pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Result<Vec<u8>, Error> {
     let call = Call { variables, stdin, ..Call::new(program) };
     let output =
@@ -102,10 +103,10 @@ pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
     (!keys.is_empty() && keys.iter().all(is_key)).then_some(keys)
 }
 
-/// Environment variable that is set for a plugin which is executed for IPAM.
+/// The environment variable that tells a plugin that it is being executed for IPAM.
 ///
-/// A network plugin then refuses to run: if a configuration names it as its own IPAM plugin, it would execute itself
-/// without end.
+/// A network plugin refuses to run if this variable is set. Otherwise, a `bridge` whose `ipam.type` is also `bridge`
+/// would execute itself without end.
 const DELEGATED: &str = "CNM_DELEGATED";
 
 /// Checks that this network plugin was not called as an IPAM plugin. `kind` is its type.

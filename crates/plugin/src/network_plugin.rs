@@ -51,8 +51,9 @@ fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux
     call::open(D::TYPE, request, sandbox, |context| D::parse(request, context))
 }
 
-/// Parses a configuration as the plugin does, without executing the command. For an ADD request to an overlay, parsing
-/// already asks `overlay-agent` for this host's address range.
+/// Parses a request's configuration into the driver `D`, without executing the command.
+///
+/// Parsing an overlay's ADD request has a side effect: it asks `overlay-agent` for this host's address range.
 pub fn read_driver<D: Driver>(request: &Request) -> Result<D, Error> {
     open(request, None).map(|(_, driver)| driver)
 }

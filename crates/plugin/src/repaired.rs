@@ -30,9 +30,9 @@ const TEMPORARY: &str = "new";
 
 /// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
-    // The DEL that reads the file runs on the host. cnm's Kubernetes pod has a private /run, into which only the host's
-    // lock files are mounted, so DEL would not see a file there. /run counts as the host's if it is on the same file
-    // system as the lock file `/run/cnm.lock`.
+    // Write to /run only if it is the host's /run, because DEL reads the file on the host. cnm's Kubernetes pod has a
+    // private /run, and mounts the host's `/run/cnm.lock` into it. So in the pod, these two paths are on different file
+    // systems.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {

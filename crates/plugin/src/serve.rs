@@ -31,9 +31,9 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
     print(&respond(plugin, &variable, &mut read_input))
 }
 
-/// Serves one call of the plugin with the name of this executable (`argv[0]`). Returns the exit status for `main`.
+/// Selects a plugin by this executable's file name (`argv[0]`), and serves one call. Returns the exit status.
 ///
-/// `aliases` are further names: (alias, name of the plugin). With the argument `--plugins` it prints all names.
+/// `aliases` are pairs of an alias and a plugin's name. The argument `--plugins` prints all names and aliases.
 #[must_use]
 pub fn serve_by_name(plugins: &[&dyn Plugin], aliases: &[(&str, &str)]) -> ExitCode {
     let mut arguments = std::env::args_os();

@@ -85,8 +85,8 @@ impl Uplink {
         let source = match node.annotated_address() {
             None => node.addresses[0],
             Some(annotated) if assigned.iter().any(|(_, net)| net.addr() == annotated) => annotated,
-            // No interface has the address in the node's annotation, so assume that it belongs to a NAT gateway. Send
-            // from one of the node's own addresses instead.
+            // The annotated address is not on any interface, so assume that it is a NAT gateway's address. Send from
+            // one of the node's own addresses instead.
             Some(annotated) => {
                 let source = node.addresses.iter().find(|address| address.is_ipv4() == annotated.is_ipv4());
                 *source.with_context(|| {

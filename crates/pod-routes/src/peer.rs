@@ -190,8 +190,8 @@ fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement)
     if local.mode == Mode::Wireguard || local.tunnel_port() == remote.tunnel_port() {
         return None;
     }
-    // Report only an error: the ports differ during a rolling update that changes them. A critical problem would make
-    // cnm's pod unready, and so halt that update.
+    // Use the severity "error", not "critical". The ports always differ during a rolling update that changes the port.
+    // A critical problem would make cnm's pod unready, and so halt that update.
     Some(Problem::error(
         format!("node {name} has the VXLAN port {}, and this node {}", remote.tunnel_port(), local.tunnel_port()),
         "that node's pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",

@@ -22,8 +22,8 @@ use crate::device;
 use crate::node::{Node, Nodes};
 use crate::underlay::Underlay;
 
-/// The file that lists the subnets of the cluster's pods. The plugin `ptp` adds an `unreachable` route for each, in
-/// case a pod starts after a boot before the daemon `cnm-kubernetes` has added them.
+/// The file that lists the subnets of the cluster's pods. After a boot, a pod may start before `cnm-kubernetes` has
+/// added the subnets' `unreachable` routes. The plugin `ptp` then adds the routes from this file.
 pub(crate) const FILE: &str = "/var/lib/cni/cnm-pod-subnets";
 /// Neighbouring `podCIDRs` share one `unreachable` route, with at least this prefix length. The route also covers the
 /// gaps between them, and a larger gap could contain services or other machines.
@@ -46,9 +46,8 @@ pub(crate) fn plan(local: &Node, nodes: &Nodes, underlay: &Underlay, previous: V
 
     for node in nodes.values() {
         for pod_cidr in &node.pod_cidrs {
-            // A podCIDR that overlaps the nodes' own networks gets no `unreachable` route, which would cut machines
-            // off. The exception is a podCIDR inside a larger LAN, if its node runs cnm: those addresses are routed to
-            // that node anyway.
+            // Skip a podCIDR if its `unreachable` route would cut off machines in the nodes' own networks. If the node
+            // runs cnm, a podCIDR inside a larger LAN is harmless, because the podCIDR is routed to the node anyway.
             let runs_cnm = node.advertisement.is_some();
             let conflict = if runs_cnm { underlay.find_within(*pod_cidr) } else { underlay.find_overlap(*pod_cidr) };
             if conflict.is_none() {

@@ -66,8 +66,8 @@ pub struct Router {
     nodes: Nodes,
     /// The pod network's nftables table, which masquerades pods' packets and filters the senders of VXLAN packets.
     table: PodTable,
-    /// The subnets that contain all pods of the cluster, and get `unreachable` routes. They still cover the `podCIDRs`
-    /// of deleted nodes.
+    /// The subnets that get `unreachable` routes. They contain all pods of the cluster, and do not shrink when a node
+    /// is deleted.
     pod_subnets: Vec<IpNet>,
     /// The `podCIDRs` in the CNI configuration that is installed on this node.
     installed_pod_cidrs: Vec<IpNet>,
@@ -104,8 +104,8 @@ pub struct Wiring {
 impl Wiring {
     /// Returns this node's CNI configuration list.
     ///
-    /// The list names a file with the subnets of all pods, for which `ptp` adds `unreachable` routes. Without these
-    /// routes, a pod that starts before `cnm-kubernetes` would send packets for other pods by the default route.
+    /// `unreachableSubnetsFile` makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts
+    /// before `cnm-kubernetes`, these routes keep its packets to other pods from taking the default route.
     #[must_use]
     pub fn configuration(&self) -> Value {
         let mut list = configuration(&self.pod_cidrs, self.mtu);
@@ -222,7 +222,8 @@ impl Router {
         let (Some(local), Some(wiring)) = (self.nodes.get(&self.settings.node), &mut self.wiring) else {
             return Ok(Update::NeedsFullSync);
         };
-        // The `unreachable` routes must be planned again if they miss the node's `podCIDRs`, or cover its addresses.
+        // The `unreachable` routes for `pod_subnets` must cover the changed node's `podCIDRs`, but none of the node's
+        // own addresses. Otherwise a full synchronization has to compute them again.
         if self.nodes.get(name).is_some_and(|node| !pod_subnets::are_valid_for(&self.pod_subnets, local, node)) {
             return Ok(Update::NeedsFullSync);
         }
@@ -396,8 +397,8 @@ impl Router {
         }
     }
 
-    /// Reports the unreachable nodes. If no other node has an address in `tunnel_family`, this node's own address is
-    /// probably wrong, so the problems become critical.
+    /// Returns the problems about unreachable nodes. They are critical if no peer has an address in the tunnel's IP
+    /// family, because this node's own address is then probably wrong.
     fn report_peers(&self, wiring: &Wiring, tunnel_family: Family) -> Vec<Problem> {
         let mut problems = obstacles::unreachable_peers(&wiring.peers);
         let mut peer_addresses = wiring.peers.keys().flat_map(|name| self.nodes[name].all_addresses());
@@ -443,10 +444,11 @@ fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     Ok(this)
 }
 
-/// Refuses a `podCIDR` of this node that overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
+/// Checks whether a `podCIDR` of this node overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
 /// first address as the pods' gateway, and a router may already have that address.
 ///
-/// A `podCIDR` that is already in use is only reported, so that the node's running pods stay connected.
+/// If an overlapping `podCIDR` is already in use, returns a problem, so that running pods stay connected. If it is not
+/// in use yet, fails.
 fn check_pod_cidrs(
     kernel: &mut Linux,
     local: &Node,
@@ -457,9 +459,10 @@ fn check_pod_cidrs(
     for &pod_cidr in &local.pod_cidrs {
         let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
         let overlap = PodCidrOverlap { pod_cidr, network };
-        // COMPAT(0.3.0): that release accepted a podCIDR that is part of a larger LAN subnet. Such clusters work, so
-        // only warn if the node's CNI configuration already has this podCIDR, and no address or subnet of the underlay
-        // lies within the podCIDR.
+        // COMPAT(0.3.0): that release accepted a podCIDR inside a larger LAN subnet, and such clusters work. A warning
+        // is enough if both of these hold:
+        // - The node's CNI configuration already has this podCIDR.
+        // - The podCIDR contains no address or subnet of the underlay.
         if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
             problems.push(overlap.to_warning());
             continue;

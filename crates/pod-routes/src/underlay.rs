@@ -16,8 +16,8 @@ use crate::node::{Node, Nodes};
 
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
 
-/// An overlap of this node's `podCIDR` with a network of the nodes. cnm refuses such a `podCIDR`, unless the node
-/// already uses it.
+/// An overlap of this node's `podCIDR` with a network that the nodes themselves use, such as their LAN. If the
+/// `podCIDR` is not in use yet, cnm refuses it.
 #[derive(Debug)]
 pub struct PodCidrOverlap {
     pub(crate) pod_cidr: IpNet,

@@ -77,11 +77,12 @@ fn are_orphans_reaped() -> bool {
         && fs::read_to_string("/proc/1/comm").is_ok_and(|name| REAPERS.contains(&name.trim_end()))
 }
 
-/// An extra reference to a socket, so that a kernel thread does the slow final close after this value is dropped.
+/// An extra reference to a socket. It leaves the slow final close to the kernel's garbage collector for Unix sockets.
 ///
-/// The reference is sent (`SCM_RIGHTS`) into the queue of a Unix socket, together with that Unix socket's own
-/// descriptor. After the drop, this cycle is unreachable, and the kernel's garbage collector closes both. Before Linux
-/// 6.9, the collector runs in the process that drops this value.
+/// `new` queues two descriptors (`SCM_RIGHTS`) on a Unix socket, `receiver`: the parked socket, and `receiver` itself.
+/// After this value is dropped, `receiver` is referenced only by its own queue, so the collector closes both sockets.
+///
+/// Since Linux 6.9, the collector runs in a kernel thread. Earlier kernels run it in the process that drops this value.
 #[derive(Debug)]
 pub struct ParkedSocket {
     _pair: (UnixDatagram, UnixDatagram),

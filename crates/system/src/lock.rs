@@ -1,8 +1,8 @@
 //! File locks with a timeout, so that a process which hangs while it holds a lock does not block all later calls.
 //!
-//! An *endpoint* is one container's interface in one network, and a *sandbox* is a container's network namespace.
-//! Endpoints, sandboxes and networks have no lock files of their own. Instead, each locks one byte of a common file, at
-//! an offset that comes from its hashed name or its inode number.
+//! Many locks can share one file, each as a byte-range lock on a single byte. The byte's offset comes from:
+//! - the hashed name, for a network or an *endpoint* (one container's interface in one network);
+//! - the inode number, for a *sandbox* (a container's network namespace).
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -10,8 +10,8 @@ use nix::libc::LOG_DAEMON;
 
 /// The environment variable with the name of a daemon that [`Daemon::start`](crate::daemon::Daemon::start) has started.
 pub(crate) const DAEMON_NAME: &str = "CNM_DAEMON";
-/// The size at which a daemon that a plugin has started truncates its log file. The file is on a tmpfs, and nothing
-/// rotates it.
+/// The size at which a daemon truncates its log file. If a plugin has started the daemon, the file is on a tmpfs, and
+/// nothing rotates it.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The severity of a log message. The values are syslog's priorities.

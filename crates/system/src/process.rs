@@ -1,8 +1,9 @@
 //! Runs child processes and collects their output: IPAM plugins, plugins called by `cnm`, iptables.
 //!
-//! A child is killed when its parent ends, except with [`Call::outlives_parent`]. It inherits only the file descriptors
-//! 0 to 2. [`run`] returns when the child has ended, also if the child did not read its input, or has started a
-//! daemon that keeps its output open.
+//! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. A child inherits only the file
+//! descriptors 0 to 2.
+//!
+//! [`run`] returns when the child has ended, even if input is left unread, or a grandchild keeps the output pipes open.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -153,8 +154,8 @@ pub fn run(call: &Call<'_>) -> io::Result<Output> {
 
 /// Blocks SIGINT, SIGHUP, SIGQUIT and SIGTERM, so that this process is not ended in the middle of a change.
 ///
-/// The signals are not blocked in children, except with `Call::outlives_parent`. If the user presses Ctrl-C, the child
-/// ends, and this process removes what the child has created.
+/// Children without `Call::outlives_parent` still receive these signals. So Ctrl-C ends such a child, and this process
+/// survives to remove what the child has created.
 pub fn block_termination_signals() -> io::Result<()> {
     let signals = [Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGTERM];
     Ok(SigSet::from_iter(signals).thread_block()?)
@@ -182,8 +183,8 @@ pub(crate) fn start(call: &Call<'_>, stderr: Stdio) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Prepares a forked child for exec, so that it inherits only the file descriptors 0 to 2. If `parent` is given, also
-/// unblocks all signals, and makes the kernel kill the child when that process exits.
+/// Prepares a forked child for exec, so that it inherits only the file descriptors 0 to 2. If the parent's PID is
+/// given, also unblocks all signals, and makes the kernel kill the child when the parent exits.
 pub(crate) fn prepare_child(parent: Option<u32>) -> io::Result<()> {
     if let Some(parent) = parent {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;

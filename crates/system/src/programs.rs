@@ -77,8 +77,8 @@ pub fn is_own_binary(path: &Path) -> io::Result<bool> {
 /// Whether a file is the binary of a cnm daemon. In all releases, these binaries contain the string `/run/cnm`.
 #[must_use]
 pub fn is_own_daemon(path: &Path) -> bool {
-    // A running daemon calls this function before it switches to an upgraded binary, so every future daemon must
-    // contain the string, too. The literal below ensures that; `black_box` keeps the compiler from splitting it.
+    // Future daemon binaries must contain `/run/cnm`, too, because a running daemon checks an upgraded binary with this
+    // function. The literal below puts the string into the binary; `black_box` keeps the compiler from splitting it.
     contains(path, std::hint::black_box("/run/cnm")).unwrap_or(false)
 }
 

@@ -16,7 +16,7 @@ impl Trace {
         Self(is_enabled.then(Instant::now))
     }
 
-    /// Prints the duration. Call this after the change. `changes` are all changes that were sent together.
+    /// Prints `changes` and the time that they took together. Call this after they have been applied.
     #[expect(clippy::print_stderr, reason = "CNM_TRACE asks for it")]
     pub fn print<T: Display>(self, changes: impl IntoIterator<Item = T>) {
         let Some(start) = self.0 else { return };

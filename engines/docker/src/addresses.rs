@@ -93,9 +93,9 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // Docker's request does not name the container. Try to identify the container, to give it its earlier address.
     let requester = requester::identify(&network, request)?;
     let _lock = lock_network(&network.name, LockMode::Exclusive)?;
-    // If a `ReleaseAddress` call was lost, the requested address is still reserved under a placeholder container id, so
-    // release it. This is safe even if the placeholder stands for another starting container: `Join` refuses the second
-    // container with the same address.
+    // Release the requested address, because a lost `ReleaseAddress` call leaves it reserved under a placeholder
+    // container id. This is safe even if another starting container has reserved the address: `Join` refuses the second
+    // of the two containers.
     if let Some(address) = requested {
         release_placeholder(runtime, &network, address)?;
     }
@@ -108,7 +108,8 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
-    // Choose among the possible containers under the lock, so that concurrent requests choose different containers.
+    // The request may fit several containers. Choose one under the lock, so that concurrent requests choose different
+    // containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
     let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());

@@ -77,12 +77,10 @@ pub(crate) fn connect(
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
-/// Waits until Docker has created a container's network namespace, and makes cnm's DNS resolver listen in it.
+/// With Docker before version 27, waits for a container's network namespace, and makes cnm's DNS resolver listen in it.
 ///
 /// ADD has opened the resolver's sockets in a temporary namespace. They must move before the container starts, or its
 /// first DNS queries fail. Docker does not wait for the move, but needs much longer to start the container.
-///
-/// Does nothing with Docker 27 or later, where ADD already runs on the container's namespace.
 pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, netns, .. } = attachment;
     let start = Instant::now();

@@ -38,8 +38,8 @@ fn clean_networks(runtime: &Runtime) -> Result<(), Error> {
         // Disconnect stopped containers before calling `prune`. The kernel destroys a deleted namespace with a delay,
         // and until then `prune` would treat the container as running.
         let has_ended = |attachment: &&Attachment| {
-            // Either the container's namespace is deleted, or `Join` was killed. Docker before version 27 creates the
-            // namespace after `Join`, so `Join` uses a temporary namespace, and a kill leaves the endpoint there.
+            // Either the container's namespace is deleted, or `Join` was killed. With Docker before version 27, a
+            // killed `Join` leaves the endpoint in a temporary namespace, which `is_unfinished` detects.
             !named_netns::is_namespace(Path::new(&attachment.netns)) || before_27::is_unfinished(attachment)
         };
         let mut ended = attached_to(&attachments, &network.name).filter(has_ended);

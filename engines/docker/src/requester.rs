@@ -74,8 +74,9 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
 }
 
 impl Requester {
-    /// Chooses the container whose earlier address in `subnet` is assigned. The identity is empty if a new address is
-    /// needed. The caller must hold the network's lock, so that concurrent requests choose different containers.
+    /// Chooses which container gets its earlier address in `subnet` back. Returns an empty `Identity` if none does.
+    ///
+    /// The caller must hold the network's lock, so that concurrent requests choose different containers.
     pub(crate) fn choose(self, network: &str, subnet: IpNet) -> Result<(Identity, RequestKind), Error> {
         let candidates = match self {
             Self::Named(identity) => return Ok((identity, RequestKind::Named)),
@@ -99,9 +100,9 @@ impl Requester {
             None => possible.retain(|holder| holder.has_restart_policy),
         }
 
-        // A container's MAC address follows from its IPv4 address. After a wrong guess, an earlier IPv6 address would
-        // get another MAC address, and containers that have cached the old one could not reach it. So if the guess may
-        // be wrong, make all `possible` containers get new IPv6 addresses.
+        // If the guess may be wrong, give all `possible` containers new IPv6 addresses. A wrong guess changes a
+        // container's IPv4 address, and the MAC address derived from it. If the container kept its IPv6 address, its
+        // neighbours would still send to the cached old MAC address.
         if possible.len() > 1 || candidates.is_some() {
             host_local::forget_ipv6_holders(network, &possible)?;
         }
@@ -150,8 +151,8 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         candidates.retain(|candidate| candidate.id != id);
     }
 
-    // Rule out the containers that already have an endpoint in this network, and so an address. The inspections do not
-    // rule them out, because dockerd keeps a container locked until it runs.
+    // Rule out the containers that already have an address in this network. Their inspections may still block, because
+    // dockerd holds a container's lock until the container runs.
     let endpoints = api::network(network_id, LIST_TIMEOUT)?.unwrap_or_default().containers;
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
     // Also rule out the candidates whose inspection has returned in the meantime. This may leave no candidate:

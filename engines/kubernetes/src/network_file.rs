@@ -73,8 +73,9 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the file name of the stamp for the `podCIDRs` in `ranges`. The name reads as an explanation, because users
-/// see it in a pod's error while the stamp is missing.
+/// Returns the name of the stamp, the empty file that confirms the `podCIDRs` in `ranges`.
+///
+/// While the file is missing, pods fail with an error that quotes its name. So the name tells users what to wait for.
 fn stamp_name(ranges: &Value) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
     for set in ranges.as_array().into_iter().flatten() {

@@ -149,8 +149,8 @@ impl Settings {
     /// Returns the settings for the mode `overlay`. The manifest's variables override `current`, the settings that the
     /// overlay has so far. Returns `None` if there is neither `current` nor `POD_SUBNETS`.
     ///
-    /// A variable that is not set keeps its current value. The exception is a manifest with `POD_SUBNETS`: there, as
-    /// in 0.2.0, an empty `MTU` selects the largest MTU that fits.
+    /// If `POD_SUBNETS` is set and `MTU` is not, the overlay gets the largest MTU that fits, as in 0.2.0. In all other
+    /// cases, a variable that is not set keeps its current value.
     #[must_use]
     pub fn overlay(&self, current: Option<OverlaySettings>) -> Option<OverlaySettings> {
         let was_encrypted = current.as_ref().is_some_and(|current| current.encrypted);

@@ -140,14 +140,14 @@ pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: 
     delete_unused_links(runtime, &requested)
 }
 
-/// Deletes a network's bridge and other host links if no container uses the network. This cannot wait for
+/// Deletes a network's bridge and other host links once the host does not need them. This cannot wait for
 /// `podman network rm`, which netavark does not report to drivers.
 ///
-/// The links stay if both of these conditions hold:
+/// The links stay in two cases:
 ///
-/// - The network has the option `ingress`, so this host needs the links to publish other hosts' ports.
-/// - cnm has saved a copy of podman's network file. With that copy, `cnm repair` notices when podman has removed the
-///   network, and deletes the links then.
+/// - A container uses the network.
+/// - The network has `ingress`, and cnm has saved a copy of its configuration. This host needs the links to publish
+///   other hosts' ports. The copy lets `cnm repair` delete the links after podman has removed the network.
 fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &Attachment) -> Result<(), Error> {
     let keeps_links = has_copy(network) && has_ingress(&NetworkConfig::from_saved(config, &runtime.config_dir)?);
     if keeps_links || runtime.cache.has_attachment_to(network) {

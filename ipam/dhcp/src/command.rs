@@ -69,8 +69,8 @@ fn serve(arguments: Arguments) -> io::Result<()> {
     let listener = match listener.or_else(systemd_listener) {
         Some(descriptor) => UnixListener::from(inherited_descriptor(descriptor)?),
         None => match listen(&settings.socket) {
-            // If a plugin has started the daemon as a service, systemd restarts it after a crash. If another plugin
-            // call has started a second daemon meanwhile, that daemon has the socket, and this process is not needed.
+            // Another daemon has the socket, so this process is not needed. For example, a plugin may have started a
+            // second daemon while systemd was restarting this one after a crash.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && settings.started_by_plugin => return Ok(()),
             listener => listener?,
         },

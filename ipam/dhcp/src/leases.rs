@@ -156,8 +156,8 @@ impl Leases {
 
             let mut renewal = self.new_renewal(target, link, State::Bound, ack);
             if let Err(error) = store::save(&self.settings.socket, &renewal.lease) {
-                // ADD fails, so release the address. The exception is an interface that has a lease from an earlier
-                // ADD, because the container may still use that address.
+                // ADD fails. Release the address only if the interface has no lease from an earlier ADD, because the
+                // container may still use such a lease.
                 if slot.get().is_none() {
                     let _ = renewal.release(&self.settings);
                 }
@@ -238,8 +238,9 @@ impl Leases {
 
     /// REPAIR: requests a container's address from the DHCP server again.
     ///
-    /// - With `request.wait`, this call contacts the server itself, if the lease is lost, has expired or was refused.
-    /// - Without `request.wait`, only a lost lease is requested, by a worker thread in the background.
+    /// - With `request.wait`: if the lease is unknown to the daemon, has expired or was refused, this call contacts the
+    ///   server.
+    /// - Without `request.wait`: if the lease is unknown, a worker thread contacts the server in the background.
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {

@@ -162,8 +162,8 @@ impl Renewal {
             Reply::Refused => self.end("was refused by the server"),
             Reply::None => {
                 let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
-                // Record and log the failure, but ignore the back-off's pause. RFC 2131 sets the pause before the next
-                // attempt: half of the time until `deadline`.
+                // Call `fail` only to record and log the failure, not for its back-off. RFC 2131 says when to retry a
+                // renewal: after half of the time until `deadline`.
                 self.asking.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
                 self.ask_at = (now() + pause).min(deadline);

@@ -83,11 +83,10 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // Avoid the metrics of the other interfaces' default routes. With equal metrics, the kernel uses the newest
-        // route, so this route would take over their traffic.
-        //
-        // An equal metric is harmless if this route replaces a route that already won the tie. The old route won
-        // against the interfaces that were connected earlier, which have a lower index.
+        // Choose a metric that takes no traffic from other interfaces. With equal metrics, the newest route wins.
+        // - A new default route must avoid the metrics of all other default routes.
+        // - A replacement must avoid only the metrics of interfaces that were connected later (higher index). The
+        //   replaced route already won against the earlier interfaces.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()

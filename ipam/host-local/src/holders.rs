@@ -152,8 +152,8 @@ impl Holders {
         self.reserved.push(Holder { address, identity: identity.clone(), request_kind, is_released: false });
     }
 
-    /// Records that a reserved address belongs to the container `identity`. This replaces the container that was
-    /// recorded at ADD, which may have been a guess.
+    /// Records that a reserved address belongs to the container `identity`, and overwrites what ADD has recorded. cnm's
+    /// Docker driver needs this, because it learns a container's id only after ADD.
     pub(crate) fn identify(&mut self, address: IpAddr, identity: &Identity) {
         let request_kind = self.remove(address).map_or(RequestKind::Named, |holder| holder.request_kind);
         self.reserve(address, identity, request_kind);

@@ -132,8 +132,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
 
     /// Writes the pages that are in memory to the index file, and then the header.
     ///
-    /// The caller must first set the reservation directory's modification time to `directory.modified`. Readers ignore
-    /// an index whose header has a different time. So they ignore this index until it is completely written.
+    /// The caller must first set the reservation directory's modification time to `directory.modified`. This makes
+    /// readers ignore a half-written index: they use an index only if its header has the directory's time.
     pub(crate) fn write(&self, path: &Path, directory: &Stat, boot: &Boot) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,

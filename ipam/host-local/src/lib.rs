@@ -99,7 +99,7 @@ pub fn set_holder(network: &str, addresses: impl Iterator<Item = IpAddr>, identi
     Ok(())
 }
 
-/// Forgets which free IPv6 addresses these containers had, so that they get new ones.
+/// Makes these stopped containers get new IPv6 addresses at their next start, instead of their earlier ones.
 pub fn forget_ipv6_holders(network: &str, containers: &[&Identity]) -> Result<(), Error> {
     let Some(store) = open_default(network) else { return Ok(()) };
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };

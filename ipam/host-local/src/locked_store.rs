@@ -65,8 +65,8 @@ impl<F: FileSystem> Store<F> {
                 || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
                     *is_unchanged || (modified > now && !index.find(id).is_empty())
                 });
-            // Keep an old file without an interface name: what looks like a container id may be a word that an
-            // administrator wrote to block the address. `release_old_reservations` deletes the file in a full range.
+            // Keep an old file without an interface name: an administrator may have written it to block the address.
+            // When the range runs out of addresses, `release_old_reservations` deletes such a file.
             !is_earlier || !reservation.has_interface()
         })
     }

@@ -93,8 +93,8 @@ impl Range {
         (self.start..=self.end).contains(&address)
     }
 
-    /// Returns the special role that keeps an address from being assigned, such as "gateway". As in the reference
-    /// plugin, the network and broadcast addresses can be assigned if the range explicitly includes them.
+    /// Returns the role that keeps `address` from being assigned: it is the gateway, or it lies outside the range and
+    /// is the subnet's network or broadcast address.
     pub(crate) fn purpose(&self, address: Address) -> Option<&'static str> {
         match IpAddr::from(address) {
             _ if address == self.gateway => Some("gateway"),

@@ -76,7 +76,7 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The network settings that the plugin has sent for CNI's STATUS, unless they fix this host's address ranges.
+    /// The network settings from the plugin's last STATUS call. `None` if they list this host's address ranges.
     ///
     /// `network create` calls STATUS, and then sends [`Request::Define`]. At `Define`, the agent uses these settings to
     /// reserve address ranges for this host, so that the first ADD need not wait.
@@ -154,7 +154,6 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Saves the state, replaces tunnel (VXLAN source) addresses that this host has lost, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.outside.ip();
@@ -167,8 +166,8 @@ impl<'a> Agent<'a> {
     /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a newly joined host at once, so that it is still known after a crash. If this agent forgot that host and
-        // could not reach it, `network rm` here would make the network count as removed on that host, too.
+        // Save a new host at once, so that the agent still knows it after a crash. If the host were forgotten and
+        // unreachable, a local `network rm` would wrongly count as a removal on that host, too.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }
@@ -188,7 +187,7 @@ impl<'a> Agent<'a> {
         if self.claim_existing_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
-    /// If a ping shows that a host is down, forgets its containers. Open ingress connections stay, in case it returns.
+    /// If a ping finds a host down, forgets its containers. Keeps open ingress connections, as the host may return.
     fn on_probe(&mut self, probe: &Probe) -> Work {
         if !probe.finds_host_down(self.cluster.members()) {
             return Work::Nothing;
@@ -223,7 +222,6 @@ impl<'a> Agent<'a> {
         Work::Everything
     }
 
-    /// Saves the cluster's hosts, networks and seeds, and retries the files that could not be saved before.
     fn save_state(&mut self) {
         self.state.save_cluster(&self.cluster);
         self.state.retry();
@@ -288,8 +286,8 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// Returns a problem for each network whose tunnel address differs from the agent's address, although the
-    /// configuration does not ask for that.
+    /// Among the networks that configure no underlay, reports each whose VXLAN source address (`vtep`) is not the
+    /// agent's address.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
         let agent_address = self.encryption.addresses.outside.ip();
         let mut problems = Vec::new();

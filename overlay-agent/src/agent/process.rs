@@ -32,9 +32,9 @@ pub(super) struct Process {
     pub(super) waiting: Vec<(PendingRequest, Instant)>,
     /// The plugin's latest `Admit` request (from CHECK or STATUS) for each network with the option `ingress`.
     ///
-    /// Ingress needs this host to reserve its containers' address range. ADD could not ask for that if it ran before
-    /// the agent's first start, so the agent reserves the range once it has read the containers from the kernel. The
-    /// request is kept until then, because the kernel does not show which networks have `ingress`.
+    /// Ingress works only if this host has claimed its containers' address range. If ADD ran before the agent's first
+    /// start, the claim is missing. The agent makes the claim once it has read the containers from the kernel. It needs
+    /// these requests then, because the kernel does not show which networks have `ingress`.
     pub(super) ingress_requests: BTreeMap<Vni, AdmitRequest>,
     /// The status requests whose pings and port tests are still running.
     pub(super) examinations: JoinSet<(PendingRequest, examine::Results)>,
@@ -42,7 +42,6 @@ pub(super) struct Process {
     pub(super) names_changed: Arc<Notify>,
     /// The address that this host had before, and when it changed.
     pub(super) previous_address: Option<(IpAddr, Instant)>,
-    /// The original source address of each VXLAN device whose address the agent has replaced because the host lost it.
     pub(super) tunnel_addresses: TunnelAddresses,
 }
 
@@ -90,7 +89,7 @@ impl Process {
         }
     }
 
-    /// Reads the configuration file again, and returns whether it is valid. If not, the old configuration stays.
+    /// Reloads the configuration file. If the file is unusable, keeps the old configuration and returns `false`.
     pub(super) fn reload(&mut self) -> bool {
         match Config::read(&self.config_path) {
             Ok(config) => {

@@ -114,8 +114,8 @@ impl StateFile {
 impl StateDirectory {
     /// Reads the state that the previous agent process has saved.
     ///
-    /// A host without a saved id gets a random id. If the state directory is not writable, a random id would be lost at
-    /// the next reboot, so the id is derived from the machine id, `name` and `address` instead.
+    /// If no host id is saved, this function creates one. With a writable state directory, the id is random. Otherwise
+    /// it is derived from `/etc/machine-id`, `name` and `address`, so that a reboot does not change it.
     pub(crate) fn open(path: &Path, fallback: &Path, name: &str, address: IpAddr) -> Self {
         let mut state = Self { path: path.to_owned(), fallback: fallback.to_owned(), ..Self::default() };
         let saved_id = state.load(StateFile::Id);
@@ -221,8 +221,8 @@ impl StateDirectory {
             if matches!(file, StateFile::Claim(vni) if self.claims.contains_key(&vni) && self.is_removed(vni)) {
                 continue;
             }
-            // Use `save` if there is no fallback copy or no recorded error yet: it creates both if the write fails
-            // again. Otherwise, try only the state directory.
+            // If the write fails again, `save` records the error and writes a fallback copy. Once both are done, it is
+            // enough to retry the state directory.
             if location == Location::Memory || self.write_error.is_none() {
                 self.save(file);
             } else if self.write_to(&self.path, file).is_ok() {
@@ -249,8 +249,8 @@ impl StateDirectory {
         Some(Problem::warning(format!("overlay-agent has discarded a damaged file of its state: {error}"), advice))
     }
 
-    /// Reads a state file, preferring the newer copy in the fallback directory. If that copy exists, or if the file is
-    /// damaged, the file is added to `unsaved`, so that `retry` rewrites it in the state directory.
+    /// Reads a state file. A copy in the fallback directory is newer, and takes precedence. If the state directory's
+    /// copy is outdated or damaged, `retry` rewrites it later.
     fn load<T: DeserializeOwned>(&mut self, file: StateFile) -> Option<T> {
         if let Ok(Some(content)) = read(&file.path_in(&self.fallback)) {
             self.unsaved.insert(file, Location::Fallback);
@@ -302,7 +302,6 @@ impl StateDirectory {
         }
     }
 
-    /// Writes a state file from memory to `directory`. Deletes the file of a claim that this host has released.
     fn write_to(&self, directory: &Path, file: StateFile) -> anyhow::Result<()> {
         let path = file.path_in(directory);
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;

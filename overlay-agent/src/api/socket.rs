@@ -125,7 +125,6 @@ async fn accept_connections(listener: UnixListener, client: Client) {
     }
 }
 
-/// Reads one request from a connection, and writes its response.
 async fn serve(mut stream: UnixStream, client: Client) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).read_line(&mut line).await?;

@@ -65,7 +65,7 @@ pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &
         if network.vtep == *local {
             return Err(same_vtep(*vni, &definition.name, host, *local));
         }
-        // A configured range that this host has not claimed yet is taken if `host` has its gateway in that range.
+        // If `host` has its gateway in one of the `unclaimed` subnets, both hosts would assign addresses from it.
         if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
             return Err(same_subnet(request, host, *subnet));
         }
@@ -86,8 +86,8 @@ fn same_subnet(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     network_problem(request.vni, &request.definition.name, host, &what, advice)
 }
 
-/// Refuses a static IP address that an endpoint on another host uses. That host may have just failed, which would free
-/// the address, so the decision is pending until a new heartbeat arrives. Returns `None` if there is no conflict.
+/// Returns `None` unless an endpoint on another host has a requested static address. That host may have just failed, so
+/// the request is pending at first. A new heartbeat or the timeout leads to a refusal.
 pub(super) fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &request.requested {
         for host in members.other_machines() {
@@ -106,8 +106,8 @@ pub(super) fn find_address_conflict(request: &AdmitRequest, members: &Members, w
     None
 }
 
-/// Decides on the plugin's `request` after this host has announced which address ranges (host subnets) it wants. An ADD
-/// is pending until this host may use the ranges, and they have a free address.
+/// Decides on the plugin's `request` after this host has claimed its host subnets. An ADD is pending until this host
+/// has a usable host subnet with a free address.
 pub(super) fn decide(
     request: &AdmitRequest,
     members: &Members,

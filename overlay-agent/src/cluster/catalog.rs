@@ -65,8 +65,8 @@ impl Entry {
     /// Whether the cluster has removed this network, and `host` must therefore give up its own copy, `network`.
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
         let Self { written: Some(Reverse(removed)), removal: Some(removal), .. } = self else { return false };
-        // A host in `exempt` normally has 30 days to undo the removal.
-        // COMPAT(0.3.0): that version cannot undo a removal, so it gets no deadline. Its networks lack `created`.
+        // A host in `exempt` has 30 days to undo the removal if it runs a version after 0.3.0.
+        // COMPAT(0.3.0): a host with that version (`created` is `None`) cannot undo a removal, so it gets no deadline.
         let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
         let created = network.created.unwrap_or_default();
         // A host that created the network just before the removal may be missing from `exempt`, but counts as exempt.
@@ -80,8 +80,8 @@ impl Entry {
         self.revision = match edit {
             Edit::Remove(_) => self.revision.saturating_add(1),
             Edit::Join(_) => self.revision.saturating_add(2),
-            // A replacement must win even if all other hosts join concurrently, adding 2 each. The Unix time makes the
-            // later of two replacements win.
+            // Add 10,000, so that this edit wins even against a concurrent `Edit::Join` from every other host. The Unix
+            // time makes the later of two replacements win.
             Edit::Replace(_) => self.revision.saturating_add(10_000).max(unix_time()),
         };
         (self.network, self.removal) = match edit {
@@ -92,7 +92,7 @@ impl Entry {
 }
 
 impl Catalog {
-    /// Deletes a host that was taken out of the cluster from the hosts that may undo a network's removal.
+    /// Revokes a host's right to undo the removal of networks. Called when the host is taken out of the cluster.
     pub(super) fn end_exemptions(&mut self, host: HostId) {
         for entry in self.0.values_mut() {
             if entry.removal.as_mut().is_some_and(|removal| removal.exempt.remove(&host)) {
@@ -101,13 +101,13 @@ impl Catalog {
         }
     }
 
-    /// Copies the winning entries of other hosts, and forgets the oldest removals if there are too many.
+    /// Merges other hosts' catalogs into this one. Keeps at most `MAX_REMOVALS` entries of removed networks.
     pub(super) fn merge<'a>(&mut self, catalogs: impl Iterator<Item = &'a Self>) {
         for (name, entry) in catalogs.flat_map(|other| &other.0) {
             let own_entry = self.0.entry(name.clone()).or_default();
-            // COMPAT(0.3.0): when a host with cnm 0.3.0 enters the cluster, its definitions that lack the field
-            // `version` get the highest revision. They must not overwrite the cluster's definitions, so copy only the
-            // revision. With equal revisions, this host's entry wins.
+            // COMPAT(0.3.0): when a host with cnm 0.3.0 joins, its definitions without a `version` get the highest
+            // revision, and would overwrite the cluster's definitions. So keep `own_entry`, and raise it to the same
+            // revision. It then wins the tie, because it has the field `written`.
             let is_unversioned = entry.network.as_ref().is_some_and(|network| network.version.is_none());
             if entry.written.is_none()
                 && is_unversioned

@@ -46,12 +46,12 @@ impl Members {
     }
 }
 
-/// Chooses the definition from the hosts' `copies` if the catalog's `entry` may be stale. The criteria, in order:
+/// Chooses an overlay's settings among the hosts' `copies` if the cluster's `entry` may be stale. Prefers, in order:
 ///
-/// 1. The copy agrees with the entry, so a newcomer cannot change a network. This criterion is skipped if version 0.3.0
-///    has saved the entry, which then lacks the timestamp `written`.
-/// 2. More hosts have a compatible copy. Only hosts that are known to still have the overlay (`exists`) count.
-/// 3. The copy is internal, is encrypted, has a higher version, or is more complete.
+/// 1. A copy that agrees with `entry`, so that a new host cannot change the overlay. This needs the timestamp
+///    `entry.written`, which version 0.3.0 does not save.
+/// 2. The copy with the most votes. Each host that is known to still have the overlay votes for a compatible copy.
+/// 3. A copy that is internal, is encrypted, has a higher version, or is more complete.
 fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
     copies.sort_by_key(|HostCopy { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
@@ -86,10 +86,10 @@ impl Decision<'_> {
 
         let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let opponent = if self.may_replace {
-            // Another host with the current settings blocks the change in two cases:
+            // Another host with the current settings blocks the change in these cases:
             // - The change turns off `internal` or `encrypted`.
-            // - The change would cut off that host's running containers (it has some if `links` is set).
-            //   ADD (`request.claim`) assumes so for any conflict, `network create` only for a `link_conflict`.
+            // - That host runs containers (`links`), and the change would break the traffic between the hosts.
+            // - That host runs containers, and the request comes from an ADD (`request.claim`).
             let cuts_off = request.claim || new.link_conflict(current).is_some();
             holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
         } else {
@@ -122,7 +122,7 @@ impl Decision<'_> {
         };
         let others = self.others.iter().filter(is_certain);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
-        // Even a harmless difference from the catalog counts, because the next host gets the catalog's settings.
+        // New hosts get their settings from the cluster's catalog, so report even a harmless difference from it.
         let from_catalog = self.entry.authoritative().and_then(|listed| own.network.difference(listed));
         if problems.is_empty()
             && let Some(difference) = own.network.conflict(current).or(from_catalog)
@@ -145,7 +145,7 @@ fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition
     let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
-    // `current` cannot tell which host is wrong about the MTU, or about a harmless difference in hand-written files.
+    // If only the MTUs differ, or hand-written files differ harmlessly, it is unknown which host is wrong.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host with the old value"
     } else if here.difference(current).is_some() {

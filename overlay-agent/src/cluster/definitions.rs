@@ -19,8 +19,8 @@ use crate::clock::unix_time;
 const RENEWAL_INTERVAL: u64 = 7 * 24 * 3600;
 
 impl Cluster {
-    /// Advertises a network that was created on this host. A network that was created while the agent was stopped has
-    /// no `version`. Its settings were never compared with the cluster's definition, so they do not replace it.
+    /// Advertises a network that was created on this host. If the agent was stopped at the time (`version` is `None`),
+    /// the settings were never compared with the cluster's definition, and do not replace that definition.
     pub fn define_network(&mut self, mut network: OverlayDefinition) {
         if network.version.is_some() {
             self.record_creation(network.clone());
@@ -37,8 +37,8 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. Settings that
-    /// conflict with the cluster's settings replace them: the ADD was only accepted if this host may make that change.
+    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. In a conflict,
+    /// the new settings overwrite the catalog's entry. The agent has checked during ADD that this host may do so.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(listed) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
@@ -49,15 +49,14 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Writes a created network to the catalog: `Join` if the name is new or the settings match, otherwise `Replace`.
     fn record_creation(&mut self, new: OverlayDefinition) {
         let Decision { definition, may_replace, entry, .. } = self.members.decide(&new.name);
         let edit = match definition {
             None if entry.revision == 0 => Edit::Join(new),
             None => Edit::Replace(new),
             Some(current) if current.difference(&new).is_none() => {
-                // The settings are equal, but the flags of `network create` (`creator`), which other hosts inherit, may
-                // differ. Keep the current flags, unless this host may replace them, or they are older or missing.
+                // Equal settings can come from different flags of `network create` (`creator`), which other hosts
+                // inherit. Decide whether the catalog gets the new flags or keeps the current flags.
                 let is_better = may_replace || new.version > current.version || current.creator.is_none();
                 Edit::Join(if is_better || !current.is_from_command() { new } else { current })
             }
@@ -84,7 +83,7 @@ impl Cluster {
     }
 
     /// Adds this host's networks to the cluster's catalog, unless their settings conflict with the cluster's settings.
-    /// A network can be missing there if another host has removed it, or if this host created it before joining.
+    /// The catalog can lack a network that another host has removed, or that this host created before joining.
     pub(super) fn complete_catalog(&mut self) {
         let is_alone = self.members.others().next().is_none();
         if self.members.is_starting() || !(is_alone || self.members.replicas.has_all_states) {
@@ -101,7 +100,7 @@ impl Cluster {
             let is_listed = entry.network.is_some_and(|listed| {
                 listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
             });
-            // Rewrite an entry from 0.3.0 (no `written`), from a lone host (revision 0), or whose renewal is due.
+            // `written` is `None` if cnm 0.3.0 wrote the entry. The revision is 0 if the writer knew no other host.
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });

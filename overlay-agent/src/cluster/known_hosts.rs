@@ -33,7 +33,7 @@ const ADVERTISED_REMOVALS: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
-    /// Normally empty. If every host in the state file had expired at the agent's start, they are kept here, to show
+    /// The hosts from the state file, if all of them had expired when the agent started; otherwise empty. They show
     /// that this host is not new, but was off for 30 days.
     pub(super) lost: Vec<KnownHost>,
 }
@@ -134,8 +134,8 @@ impl KnownHosts {
         }
     }
 
-    /// Returns the unreachable hosts that new members must learn about: hosts that went down within the last day, and
-    /// hosts with host subnets, whether claimed or derived from a tunnel address (`vteps`).
+    /// Returns the unreachable hosts that new members must learn about: those that went down within the last day, and
+    /// those that have an address range. A range is reserved in `claims`, or derived from a tunnel address in `vteps`.
     pub(super) fn absent(&self) -> impl Iterator<Item = &KnownHost> {
         let now = unix_time();
         self.iter().filter(move |host| {
@@ -186,9 +186,9 @@ impl KnownHost {
             && times.any(|since| *since < self.last_heartbeat)
     }
 
-    /// Whether a host with this address and name is the same machine after an upgrade or a reinstallation, and so
-    /// replaces this entry. A removed host's tombstone is kept: it must still override the outdated records that other
-    /// hosts may bring back after being down.
+    /// Whether a host with this address and name replaces this entry, as after an upgrade or a reinstallation.
+    ///
+    /// A matching name is not enough to replace a removed host's tombstone, which must keep overriding old records.
     pub(super) fn is_replaced_by(&self, address: SocketAddr, name: &str) -> bool {
         // An entry from 0.1.0-beta has no host id (`is_known_by_address`), so any host at its address replaces it.
         self.address == address && ((self.name == name && !self.is_removed) || upgrade::is_known_by_address(self.id))

@@ -1,8 +1,8 @@
 //! The hosts of the cluster: what each advertises about itself by gossip, and whether it is alive.
 //!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts. The catalog is the
-//! replicated list of the cluster's networks. A claim is a host's reservation of host subnets: the ranges of an
-//! overlay's subnet from which only that host assigns addresses.
+//! - A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
+//! - The catalog is the replicated list of the cluster's networks.
+//! - A claim reserves host subnets: ranges of an overlay's subnet from which only one host assigns addresses.
 //!
 //! A host is "alive" for 1.3 seconds after each heartbeat, and "absent" otherwise. An absent host can also be one or
 //! both of these:
@@ -59,8 +59,8 @@ pub struct Members {
     /// The long-term list of the other hosts, which keeps a host and its claims for 30 days after its last heartbeat.
     pub(crate) known: KnownHosts,
     pub(super) catalog: Catalog,
-    /// The last settings of each network that was removed on this host. Users change a network by removing it and
-    /// creating it again. This host may make that change if its last settings are compatible with the cluster's.
+    /// The last definition of each network that was removed on this host. If this definition is compatible with the
+    /// cluster's, the host is allowed to create the network again with other settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
@@ -146,10 +146,10 @@ impl Members {
         (before != self.alive).then(|| self.alive.difference(&before).copied().collect())
     }
 
-    /// Updates the long-term list of hosts from the live hosts, and from the absent hosts that they advertise.
+    /// Updates `known`, the long-term list of hosts. Returns whether this host must advertise a changed `absent` list.
     ///
-    /// Gossip soon forgets an absent host, so the live host with the lowest id advertises absent hosts, and removals of
-    /// hosts (`cnm cluster rm`). Returns whether the list that this host must advertise has changed.
+    /// Gossip soon forgets an absent host. So the live host with the lowest id advertises a list of the hosts that are
+    /// absent, or were removed with `cnm cluster rm`.
     pub(super) fn remember(&mut self) -> bool {
         let Self { id, this, replicas, known, port, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
@@ -181,8 +181,8 @@ impl Members {
         let absent: Vec<KnownHost> = if has_lowest_id {
             known.absent().chain(removals).cloned().collect()
         } else {
-            // Advertising removed hosts is the job of the host with the lowest id, which is not this host. To pass a
-            // removal on to that host, advertise the removal here, too, but only until another live host does.
+            // Another host has the lowest id, and must learn of each removal to advertise it. So advertise the removals
+            // that no other live host advertises yet.
             let advertised = alive.iter().flat_map(|host| &host.absent).filter(|host| host.is_removed);
             let advertised: BTreeSet<_> = advertised.map(|host| (host.address, host.id)).collect();
             removals.filter(|host| !advertised.contains(&(host.address, host.id))).cloned().collect()
@@ -194,7 +194,6 @@ impl Members {
         has_changed
     }
 
-    /// Records which of the configured seed addresses are known to belong to cluster members.
     pub(super) fn note_proven_seeds(&mut self) {
         for seed in self.seeds.addresses() {
             if self.is_own_address(seed) || self.answers_at(seed) || self.known.iter().any(|host| host.address == seed)
@@ -220,8 +219,9 @@ impl Members {
     /// Forgets removed hosts, and the previous addresses of hosts whose address has changed. Returns whether anything
     /// was forgotten.
     ///
-    /// A previous address may still answer pings, and then never counts as down. To keep the host's containers
-    /// connected, that address is kept until all endpoints have arrived from the new address (`is_complete`).
+    /// A previous address is forgotten once all endpoints have arrived from the new address (`is_complete`), so the
+    /// containers stay connected. Waiting for the previous address to be down would not work: it may still answer
+    /// pings.
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
@@ -252,7 +252,6 @@ impl Members {
         absent.into_iter().take(if is_alone { MAX_CONTACTS } else { 1 }).for_each(|host| self.gossip.gossip(host));
     }
 
-    /// Returns the inputs for deciding who gets a host subnet if this host and another host both want it.
     pub(super) fn competition(&self) -> Competition<'_> {
         Competition { own_id: self.id, own_address: self.this.address, rivals: &self.known, unix_time: unix_time() }
     }
@@ -267,8 +266,8 @@ impl Members {
         self.replicas.hosts().filter(|host| host.address != self.this.address)
     }
 
-    /// Like [`Members::others`], but without this host's stale entry from before an address change. An entry with this
-    /// host's id counts only if its heartbeats keep arriving (`outlives_relay_delay`): it is then a cloned machine.
+    /// Like [`Members::others`], but without this host's stale entry from before an address change. A cloned machine
+    /// also has this host's id, but is included because its heartbeats keep arriving (`outlives_relay_delay`).
     pub(super) fn other_machines(&self) -> impl Iterator<Item = &Member> + Clone {
         self.others().filter(|host| host.record.id != Some(self.id) || self.replicas.outlives_relay_delay(host.address))
     }
@@ -314,9 +313,9 @@ impl Members {
     /// Returns the VXLAN tunnel address (VTEP) for a network whose configuration sets none: normally the agent's own
     /// address.
     ///
-    /// Returns `None` if another host's tunnel address differs from that host's agent address, or may differ because
-    /// the host runs a version before 0.2.0. The plugin then takes an address of the default route's link, as such
-    /// hosts do, so that all tunnels use the same underlay.
+    /// Returns `None` if another host uses different addresses for its tunnel and its agent. Versions before 0.2.0 are
+    /// assumed to do so if their VTEP is unknown. With `None`, the plugin takes an address of the default route's link,
+    /// as such hosts do, so that all tunnels use the same underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
         let differs = |host: &KnownHost| {
             let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;

@@ -35,7 +35,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
         let Some(settings) = host.copy(&network.definition.name) else { continue };
         // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
         if let Some(difference) = own_settings.conflict(&settings.network) {
-            // Report a VNI that two names share. If the names are equal, the module `decision` reports the conflict.
+            // Report differently named networks with the same VNI. The module `decision` reports the other conflicts.
             if settings.network.name != *name {
                 problems.push(difference_problem(&own_settings, &difference, settings.host, "one of the two hosts"));
             }
@@ -82,8 +82,7 @@ impl Advertised<'_> {
         std::ptr::eq(self.record, endpoint.record)
     }
 
-    /// Stores the endpoint as the owner of an address, unless a newer endpoint (with a higher sequence number) has that
-    /// address. The host's address and the MAC address break ties.
+    /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
     fn compete<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
@@ -127,8 +126,8 @@ impl<'a> Owners<'a> {
         let winner_name = winner.record.endpoint.short_name();
         let what = format!("{address} of {id} on {here} now belongs to an endpoint on {there} ({winner_name})");
 
-        // Find a host that uses the address outside of the ranges that it has reserved (its host subnets). If both
-        // endpoints are gateways, that host has lost its range to the other host.
+        // Detect two hosts that have reserved the same address range, and so have the same gateway address. The host
+        // that has lost the reservation still uses the address, but its `claims` lack the range.
         let host_without_subnet = [loser.host, winner.host].into_iter().find(|host| {
             let claim = host.claims.get(&vni).zip(lost_ip);
             claim.is_some_and(|(claim, ip)| !claim.subnets.keys().any(|subnet| subnet.contains(ip)))

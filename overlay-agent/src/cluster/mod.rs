@@ -112,8 +112,8 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): the catalog entry with the higher revision wins. 0.3.0 saves high revisions even on a lone
-            // host. Reset them, or this host would overwrite the networks of a cluster that it joins.
+            // COMPAT(0.3.0): that release saves high catalog revisions even on a lone host. Reset them, because the
+            // higher revision wins: this host would overwrite the networks of a cluster that it joins.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -165,7 +165,6 @@ impl Cluster {
                 self.view.is_outdated = true;
                 self.schedule.remembered = None;
             }
-            // Other hosts use the state with the highest epoch (restart counter), so exceed the previous process's.
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
@@ -205,8 +204,6 @@ impl Cluster {
         self.schedule.checked = Some(checked);
     }
 
-    /// Remembers the live hosts, and deletes what has expired: previous addresses of hosts, subscriptions to networks
-    /// that got no container (`is_visitor`), and claims. Also adds this host's missing networks to the catalog.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
@@ -319,7 +316,7 @@ impl Cluster {
         self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
     }
 
-    /// Starts to claim host subnets in a network. This takes a second, which would otherwise delay the first ADD.
+    /// Starts to claim host subnets before a network's first ADD, which would otherwise wait a second for the claim.
     pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
         let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
         // Ignore the error that no host subnet is free: the first ADD reports it.
@@ -410,12 +407,12 @@ impl Cluster {
         self.members.tunnel_hosts(|vni| self.subscriptions.networks.contains_key(&vni))
     }
 
-    /// Whether the main loop must restart and advertise the host's WireGuard address, because this host has found out
-    /// that it is behind NAT. Until that restart, the host advertises nothing.
+    /// Whether this host is behind NAT and has an encrypted network. The main loop must then restart and advertise the
+    /// host's WireGuard address. Until that restart, the host advertises nothing.
     ///
-    /// Only a host with an encrypted network switches its address, because on other hosts, the administrator had no
-    /// reason to open WireGuard's port. The switch may also be needless: cloud hosts see NAT when they contact a
-    /// public address, but still reach each other directly at their private addresses.
+    /// NAT alone is not enough. Without an encrypted network, the administrator had no reason to open WireGuard's port.
+    /// Besides, cloud hosts see NAT when they contact a public address, but still reach each other directly at their
+    /// private addresses.
     pub fn needs_wireguard_address(&self) -> bool {
         let has_encrypted_network = self.claims.iter().any(|(_, claim)| claim.network.encrypted)
             || self.subscriptions.networks.values().any(|network| network.local.definition.encrypted);
@@ -445,7 +442,7 @@ impl Cluster {
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
     }
 
-    /// Whether [`Cluster::remote`] has all local networks. It lacks a network until this host has advertised it.
+    /// Whether [`Cluster::remote`] has all local networks. A network is added only after this host has advertised it.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }

@@ -22,7 +22,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let host = describe(members, ip);
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
-        // A wrong key from a machine outside of the cluster is only a warning, once this host has found its cluster.
+        // If this host has found its cluster, and the sender is not a member, the wrong key is only a warning.
         let is_stranger = has_cluster && members.known.iter().all(|host| host.address.ip() != ip);
         let severity = if is_stranger { Severity::Warning } else { Severity::Error };
         problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
@@ -58,7 +58,6 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     problems
 }
 
-/// Whether this host reaches another host, is a seed itself, or has a seed that once belonged to the cluster.
 fn has_found_cluster(members: &Members, seeds: &[(String, Option<SocketAddr>)]) -> bool {
     let mut seed_addresses = seeds.iter().filter_map(|(_, address)| *address);
     members.other_machines().any(|host| !members.is_unreachable(host.address))
@@ -73,8 +72,8 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         // `public_address` is `Some` if `seeds` lists the host by the address of its NAT gateway.
         let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
-        // NAT is harmless if the host is reached through WireGuard, if some of its datagrams do arrive from the
-        // advertised address (`authenticated`), or if it is a seed without networks, and so without containers.
+        // NAT is harmless for a host that is reached through WireGuard, and for a seed without networks. It is also
+        // harmless if some datagrams do arrive from the host's advertised address (`authenticated`).
         if is_wireguard_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
             continue;
         }
@@ -89,7 +88,6 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
     problems
 }
 
-/// Returns a problem for each seed whose name cannot be resolved, or that is needed and does not answer.
 fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (seed, address) in seeds {
@@ -127,8 +125,8 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
             continue;
         }
 
-        // No other host has this network, so check whether one has the same subnet under another name by mistake. Skip
-        // networks that also exist on this host: then the two networks share the subnet on purpose.
+        // Only this host has the network. Look for a remote network with the same subnet, because one of the two may be
+        // misnamed. If this host has both networks, they share the subnet on purpose.
         let mut theirs = members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
         let twin = theirs.find(|(_, (other_vni, other))| {
             !members.this.networks.contains_key(other_vni)

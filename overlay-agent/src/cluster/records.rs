@@ -137,8 +137,8 @@ pub(crate) struct NetworkRecord {
     /// The random id under which the host currently gossips this network's endpoints. Receivers use it to ignore
     /// endpoints from the host's earlier agent processes.
     pub(super) generation: u64,
-    /// Set if the host publishes the ports of remote containers (the routing mesh). The host gives
-    /// each of them a virtual address from this range, and DNATs connections to that address.
+    /// The range of virtual addresses for remote containers, if the host publishes their ports (the routing mesh). The
+    /// host DNATs each connection for such a container to the container's virtual address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ingress: Option<Ipv4Net>,
 }
@@ -267,8 +267,8 @@ pub(super) struct HostCopy<'a> {
 }
 
 impl HostCopy<'_> {
-    /// Whether the host is known to still have the overlay: its links exist, or `network create` has created it. A
-    /// hand-written configuration file, by contrast, can be deleted without notifying the agent.
+    /// Whether the host certainly still has the overlay: the links exist, or the overlay is from `network create`. A
+    /// hand-written configuration file is no proof, because the agent is not told when the file is deleted.
     // In a definition from before cnm 0.3.0, only `creator` shows that the overlay is from `cnm network create`.
     pub(super) const fn exists(&self) -> bool {
         self.links.is_some() || self.network.is_from_command() || matches!(self.network.creator, Some(Creator::Cnm(_)))

@@ -51,8 +51,8 @@ impl Cluster {
         }
 
         let subnets = down.iter().flat_map(KnownHost::subnets).collect();
-        // A host that was unreachable when a network was removed may bring that network back (an exemption), as may
-        // a host that still had the network. End that right for the hosts in `down`.
+        // When a network is removed, hosts that still have it or are unreachable get an exemption: the right to undo
+        // the network's removal. A host loses its exemptions when it is taken out of the cluster.
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.

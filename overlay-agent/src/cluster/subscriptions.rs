@@ -25,10 +25,10 @@ use super::subnets::usage::{ClusterAddresses, Usage};
 use super::view::View;
 use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 
-/// How long this host waits for the other hosts' gossip state before it advertises its own endpoints.
+/// How long this host waits for the endpoint records that other hosts store, before it advertises its own endpoints.
 ///
-/// Of two endpoints with one address, the higher sequence number wins. [`number_endpoints`] needs that state to give a
-/// moved container a higher number than on its old host, and to keep the other numbers across a restart of the agent.
+/// [`number_endpoints`] needs the sequence numbers in these records. A container that has moved here must get a higher
+/// number than on its old host. The other containers must keep their numbers across a restart of the agent.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -50,8 +50,8 @@ pub(super) enum ReadScope {
 
 pub(super) struct Subscriptions {
     pub(super) networks: BTreeMap<Vni, Subscription>,
-    /// Whether this host's networks have been read from the kernel and passed to `publish`. The agent waits for that
-    /// before it first advertises this host, but at most for [`JOIN_TIMEOUT`].
+    /// Whether `publish` has been called with this host's networks. A starting agent waits up to [`JOIN_TIMEOUT`] for
+    /// this flag before it advertises this host.
     pub(super) is_published: bool,
     /// Notified when another host has changed its endpoints.
     wake: Arc<Notify>,
@@ -241,8 +241,8 @@ impl Subscription {
     /// Requests the endpoints from some of the `missing` hosts. Sets `has_joined`, which lets this host advertise its
     /// own endpoints, when no host is missing or after [`JOIN_TIMEOUT`].
     ///
-    /// Just after the agent's start, `missing` may be empty only because no host is known yet. The agent then keeps
-    /// waiting, unless this host is a visitor: waiting would delay the ADD of its first container.
+    /// Just after the agent's start, `missing` may be empty only because no host is known yet. If a first container's
+    /// ADD is waiting (`is_visitor`), this host joins anyway. Otherwise it waits until it knows the hosts.
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {

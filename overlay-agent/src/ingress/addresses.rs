@@ -1,7 +1,7 @@
 //! Assigns an ingress address to each remote container with published ports.
 //!
 //! An ingress address is an alias of a remote container, from a range that only this host uses. This host DNATs
-//! connections to the alias. Replies have the alias as their source, by which they are sent back here without SNAT.
+//! connections to the alias. Replies come from the alias, so the container's host can route them here without SNAT.
 //!
 //! Each assignment is stored as a kernel route from the ingress address to the container. A restarted agent reads these
 //! routes and keeps the assignments, so open connections survive.

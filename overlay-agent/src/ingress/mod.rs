@@ -377,8 +377,8 @@ impl Ingress {
     }
 }
 
-/// Whether `changes` require rewriting the routing mesh: in a network with `ingress`, they concern a container with
-/// published ports, or another host's gateway, to which replies are sent.
+/// Whether `changes` require rewriting the routing mesh. In networks with `ingress`, the mesh depends on containers
+/// with published ports, and on other hosts' gateways, to which it sends replies.
 pub(crate) fn is_affected_by(ingress: &IngressNetworks, changes: &EndpointChanges, remote: &RemoteNetworks) -> bool {
     changes.iter().filter(|((vni, _), _)| ingress.contains_key(vni)).any(|((vni, mac), previous)| {
         let new = remote.get(vni).and_then(|network| network.endpoints.get(mac));

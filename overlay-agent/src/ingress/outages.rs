@@ -32,7 +32,7 @@ impl Outages {
         // Save the host's range of ingress addresses: a reply whose source is in that range must go back to that host.
         host.ingress.extend(remote.ingress.get_key_value(&vtep));
 
-        // `host` is empty if it has failed again before resending its endpoints. Then keep the earlier outage's entry.
+        // If the host has failed again before resending its endpoints, keep the endpoints from its earlier outage.
         if !host.endpoints.is_empty() {
             self.0.insert((vni, vtep), (host, Instant::now()));
         }

@@ -35,7 +35,6 @@ pub(super) struct Gateway {
     pub(super) address: IpAddr,
 }
 
-/// The ports of containers that are probed.
 #[derive(Default)]
 pub(super) struct Probes {
     gateways: BTreeMap<Gateway, Prober>,

@@ -24,8 +24,8 @@ pub(crate) struct Senders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
-    /// Whether the network is known to use this agent, not EVPN. If so, the agent may restore the firewall rules that
-    /// check the senders, after another program has deleted them.
+    /// Whether the network is known to use this agent, not EVPN. If so, the agent may restore deleted firewall
+    /// rules that check the senders of VXLAN packets.
     pub(crate) uses_agent: bool,
 }
 

@@ -67,8 +67,8 @@ impl Overlay<'_> {
         })
     }
 
-    /// Whether each local container has its FDB and neighbour entries. They are missing during ADD, or if a container
-    /// has just moved here and the agent has overwritten them in a race with ADD.
+    /// Whether each local container has its FDB and neighbour entries. Entries can be missing during ADD. The agent can
+    /// also overwrite them in a race with ADD, if the container has just moved here.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
         // `repair_local` only lists the changes that would restore such entries.

@@ -36,8 +36,8 @@ pub(crate) use tunnel_addresses::TunnelAddresses;
 #[derive(Debug)]
 pub struct OverlayTables {
     host: Box<dyn HostTables>,
-    /// The end of the grace period after the agent's start. Until then, the entries that the previous agent process
-    /// wrote for a host are kept, unless the host is in `complete_hosts` because all its endpoints have arrived.
+    /// The end of the grace period after the agent's start. Until then, the agent keeps its previous process's entries
+    /// for hosts that are not yet in `complete_hosts`.
     stale_until: Instant,
     complete_hosts: BTreeSet<IpAddr>,
     /// The tunnel addresses of each network's other hosts at the last update.
@@ -119,10 +119,10 @@ impl OverlayTables {
         Instant::now() < self.stale_until
     }
 
-    /// Reads the networks of this host, and makes the entries for other hosts equal to `remote`.
+    /// Reads the networks of this host. In the agent's own networks, makes the entries for other hosts match `remote`.
     ///
-    /// If another control plane, like FRR, writes the entries of a network, only the firewall is changed: it accepts
-    /// VXLAN packets from the hosts in the VXLAN device's flood list, which that control plane maintains.
+    /// In a network of another control plane, like FRR, updates only the firewall. The firewall then accepts VXLAN
+    /// packets from the hosts in the VXLAN device's flood list.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
         self.foreign = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;

@@ -10,7 +10,6 @@ use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, net
 use crate::host::is_wireguard_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
-/// A snapshot of the kernel's links, addresses, routing rules, and forwarding and neighbour entries.
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) links: Vec<Link>,
@@ -57,9 +56,9 @@ pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // cnm writes the network's name into the alias of each VXLAN device that it creates.
     Owner::network_of_alias(&device.alias)?;
-    // Exclude statically configured overlays, which need no control plane. If the configuration lists the hosts, the
-    // VXLAN device has `learning` on. If it lists the containers, the device's bridge port floods nothing.
-    // With a control plane, the port floods broadcasts and multicasts, and `local` is this host's tunnel address.
+    // Recognise an overlay with a control plane by its VXLAN device: `learning` is off, `local` is set, and the bridge
+    // port floods broadcasts and multicasts. By contrast, a static list of hosts turns `learning` on, and a static list
+    // of containers turns flooding off.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }
@@ -133,8 +132,8 @@ impl Overlay<'_> {
         })
     }
 
-    /// Returns the containers and the gateway of this host. A container's IP addresses come from the static neighbour
-    /// entries with its MAC address, except for entries that a control plane has written (`is_external`).
+    /// Returns the containers and the gateway of this host. Finds a container's IP addresses by looking up its MAC
+    /// address in the static neighbour entries that no control plane has written.
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()

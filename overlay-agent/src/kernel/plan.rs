@@ -1,9 +1,9 @@
-//! Plans the changes of an overlay's forwarding and neighbour tables.
+//! Plans the changes of an overlay's forwarding (FDB) and neighbour tables. A remote endpoint needs these entries:
+//! - `Entry::Neighbour` maps the endpoint's IP address to its MAC address.
+//! - `Entry::Port`, in the bridge's FDB, maps the MAC address to the VXLAN device.
+//! - `Entry::Tunnel`, in the VXLAN device's FDB, maps the MAC address to the remote host's tunnel address.
 //!
-//! A remote endpoint needs three kinds of entry. `Entry::Neighbour` maps its IP address to its MAC address.
-//! `Entry::Port` is the bridge's FDB entry, which leads to the VXLAN device. `Entry::Tunnel` is that device's FDB
-//! entry, which has the remote host's tunnel address. With the all-zero MAC, it is a "broadcast entry", which floods
-//! frames to that host. An entry is "external" if it has the flag `extern_learn`, which the agent sets.
+//! A "broadcast entry" is an `Entry::Tunnel` with the all-zero MAC address. It floods frames to a remote host.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -50,7 +50,6 @@ impl Overlay<'_> {
         changes
     }
 
-    /// Returns a broadcast entry for each other host, and the entries for the remote endpoints, each with its link.
     fn required_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
         let devices = self.devices();
         let mut required: Vec<(u32, Entry)> =
@@ -63,7 +62,6 @@ impl Overlay<'_> {
         required
     }
 
-    /// Returns the MAC addresses with a static entry for the bridge, or for a port other than the VXLAN device.
     fn local_macs(&self) -> HashSet<Mac> {
         let macs = self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && listed.link != self.device.index => Some(mac),
@@ -87,10 +85,10 @@ impl Overlay<'_> {
         }
     }
 
-    /// Returns the changes that restore entries of this host's containers that the agent has deleted or replaced.
+    /// Plans to restore local containers' FDB and neighbour entries after the agent has changed them by mistake.
     ///
-    /// That happens if a container moves to this host, and ADD creates its entries just after the agent has read the
-    /// kernel's tables. The agent then changes these entries as if they were still for a remote container.
+    /// The mistake happens if a container moves to this host, and ADD creates its entries just after the agent has read
+    /// the kernel's tables. The agent then deletes or replaces these entries as if the container were still remote.
     pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
         // Restore the neighbour entries of local containers, which `static_ports` finds by their static FDB entries.
@@ -141,7 +139,7 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
-    // The agent's own entry stays if it is right. Any other entry stays only if it is static and either right or used.
+    // `is_external` tests the flag `extern_learn`, which the agent sets on its own entries.
     if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
 }
 

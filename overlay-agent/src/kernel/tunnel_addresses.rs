@@ -21,10 +21,10 @@ pub(crate) struct TunnelAddresses {
 }
 
 impl TunnelAddresses {
-    /// Changes the tunnel address of each VXLAN device whose address the host has lost.
+    /// Replaces each automatically chosen VXLAN source address that the host has lost. `source` tells how a network's
+    /// address was chosen.
     ///
     /// A device that is bound to an interface gets another address of that interface. Other devices get `host_address`.
-    /// An address that the configuration sets (`source` returns `Fixed`) is never replaced.
     pub(crate) fn update(
         &mut self,
         kernel: &mut OverlayTables,

@@ -87,7 +87,7 @@ impl Plan {
 
 impl Results {
     /// Adds the round-trip times, the tested ports and any new problems to `status`. Call this right after the probes,
-    /// because it judges by the latest heartbeats which agents ran during the probes.
+    /// while the latest heartbeats in `members` still show which agents were running during the probes.
     pub(crate) fn add_to(self, status: &mut Status, members: &Members) {
         for host in &mut status.hosts {
             let measured = self.round_trips.get(&host.address.ip()).map(Duration::as_secs_f64);
@@ -114,7 +114,6 @@ impl Results {
     }
 }
 
-/// Returns a fault if the tested port is closed, or if the path MTU is too small for the network's VXLAN packets.
 fn find_fault(network: &LinkSettings, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
         return Some(Fault::VxlanIsDropped);

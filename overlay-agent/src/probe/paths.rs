@@ -106,8 +106,9 @@ impl Paths {
             let own_gateways: BTreeSet<IpAddr> = network.gateways().collect();
             for host in members.others() {
                 let Some(record) = host.networks.get(&vni) else { continue };
-                // The other host's gateway can be pinged only if this host writes FDB entries for that host
-                // (`has_fdb`), and itself has a different gateway address of the same IP family.
+                // To ping the other host's gateway, this host needs FDB entries for that host (`has_fdb`). It also
+                // needs its own gateway address, which must be in the same IP family and differ from the pinged
+                // address.
                 let has_fdb = cluster.remote().get(&vni).is_some_and(|remote| remote.vteps.contains(&record.vtep));
                 let gateway = record.gateways.first().copied().filter(|gateway| {
                     let has_family = own_gateways.iter().any(|address| address.is_ipv4() == gateway.is_ipv4());
@@ -200,8 +201,8 @@ impl PathState {
             self.mtu_due = Some(now + if fault.is_some() { SMALL_MTU_INTERVAL } else { MTU_INTERVAL });
         }
 
-        // A successful small ping says nothing about the MTU, so it must not clear a known MTU fault. No such fault
-        // is known while `mtu_due` is `None`: the MTU was not measured since the path was added or last failed.
+        // A successful small ping says nothing about the MTU, so it must not clear an MTU fault. If `mtu_due` is
+        // `None`, the path is new or has failed, and so has no MTU fault to keep.
         if has_failed || has_mtu || self.mtu_due.is_none() {
             self.is_repeated = self.fault == fault;
             self.fault = fault;

@@ -141,7 +141,7 @@ impl Pinger {
         while !remaining.is_zero() {
             let request = self.next_request(size);
             sent.push(Instant::now());
-            // Ignore errors: the packet is too large for the interface, or a router has refused a previous packet.
+            // Treat a send error as a lost ping. The packet may be too large, or a router has refused an earlier one.
             let _ = self.socket.send(&request).await;
 
             let reply = async {

@@ -299,8 +299,8 @@ impl Path {
         let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
         arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
 
-        // `arrived` is the largest size that has got through. Each round also tries one byte more. Only the repeated
-        // loss of that size ends the search, so random losses do not distort the result.
+        // `arrived` is the largest size that has got through. A probe can be lost by chance, so `arrived + 1` counts as
+        // too large only after `MAX_LOSSES` losses.
         let mut upper = limit;
         let mut losses = 0;
         while arrived < limit && losses < MAX_LOSSES {

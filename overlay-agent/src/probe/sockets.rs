@@ -43,7 +43,7 @@ impl From<IpAddr> for Destination {
     }
 }
 
-/// Opens the sockets of the probes: in the kernel, or in the simulation. Raw sockets need the capability `CAP_NET_RAW`.
+/// Opens the probes' sockets. Tests substitute simulated sockets. Raw sockets need the capability `CAP_NET_RAW`.
 pub(crate) trait ProbeSockets: Send + Sync {
     /// Opens a raw ICMP socket. Unlike the kernel's ping sockets, it does not depend on `net.ipv4.ping_group_range`.
     fn open_icmp(&self, destination: Destination) -> io::Result<Box<dyn ProbeSocket>>;

@@ -16,8 +16,8 @@ pub(super) struct Hello {
     pub(super) version: u8,
     /// The sender's advertised address. If its datagrams arrive from another address, the sender is behind NAT.
     pub(super) address: SocketAddr,
-    /// The receiver's address as the sender sees it, or `None` if the sender has received nothing from there yet. If it
-    /// differs from the receiver's own address, the receiver knows that it is behind NAT.
+    /// The receiver's address as the sender sees it. The receiver compares it with its own address to detect NAT.
+    /// `None` until the sender has got a datagram from the receiver.
     #[serde(default)]
     pub(super) seen: Option<SocketAddr>,
 }

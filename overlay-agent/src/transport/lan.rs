@@ -69,7 +69,6 @@ pub(crate) struct Interface {
 }
 
 impl Lan {
-    /// Creates a network whose losses, delays and duplicates come from a random number generator with this `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(LanState {
             rng: SmallRng::seed_from_u64(seed),

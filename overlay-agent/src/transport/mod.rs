@@ -219,7 +219,7 @@ struct Worker<D> {
 struct Peer {
     /// The peer's session id, or 0 if it is not known yet.
     session: u64,
-    /// The datagram version for the peer. Until its handshake arrives, this is 0, which selects the oldest version.
+    /// The format version of datagrams to this peer. It is 0 (the oldest format) until the peer's handshake arrives.
     version: u8,
     /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
     /// session id.

@@ -24,7 +24,7 @@ pub(super) struct ProcessList {
 }
 
 impl ProcessList {
-    /// Adopts the list in an outgoing message, if it has one. That list omits the processes that chitchat has dropped.
+    /// If the outgoing `message` lists agent processes, copies the list, to forget the processes that chitchat dropped.
     pub(super) fn replace(&mut self, message: &[u8]) {
         if let Some(processes) = parse(message) {
             self.size = processes.iter().map(size).sum();

@@ -34,8 +34,8 @@ pub(crate) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Creates the device, unless it exists. An existing device's peers may know an outdated address of this host, so
-    /// `greet` sends a packet to each peer whose connection is kept alive.
+    /// Opens the WireGuard device, and creates it if necessary. Peers with a keepalive get a packet at once, so that
+    /// they learn this host's current address.
     ///
     /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
     pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {

@@ -153,9 +153,9 @@ impl Planner {
         Some(chosen)
     }
 
-    /// Returns the relay for `host`, if both hosts are behind NAT and none of its endpoints has answered.
+    /// Returns a relay if this host and `host` are both behind NAT, and no endpoint of `host` has answered.
     ///
-    /// Both sides must choose the same relay, so it is the seed with the lowest id that observes both hosts.
+    /// Both hosts must choose the same relay. Of the seeds that observe both, they take the one with the lowest id.
     fn find_relay(
         &self,
         this: &OwnHost<'_>,
@@ -179,7 +179,6 @@ const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
     host.has_traffic || host.is_behind_nat || this.is_behind_nat
 }
 
-/// Removes the settings that the peer already has from a change. Returns `None` if nothing is left to change.
 fn without_unchanged(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
     let Some(peer) = peer else { return Some(change) };
     change.preshared_key = change.preshared_key.filter(|key| *key != peer.preshared_key);
@@ -192,8 +191,10 @@ fn is_connected(peer: Option<&Peer>) -> bool {
     peer.is_some_and(|peer| peer.handshake.is_some_and(|age| age < SESSION_TIMEOUT))
 }
 
-/// Returns the endpoints to try for a host, in this order: its public address in the setting `seeds`, the endpoints
-/// that seeds observe if the host is behind NAT, and its own address, which works within its LAN.
+/// Returns the endpoints to try for `host`, in this order:
+/// - Its public address in the setting `seeds`.
+/// - If it is behind NAT, the endpoints that seeds observe.
+/// - Its own address, which works within its LAN.
 fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);

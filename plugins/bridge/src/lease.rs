@@ -33,8 +33,8 @@ pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Er
     Ok(())
 }
 
-/// Adds a default route to the IPAM result for each address family that has a gateway. An existing default route is
-/// kept. If it has no next hop, it gets the gateway.
+/// Ensures that the IPAM result has a default route for each address family with a gateway. If an existing default
+/// route has no next hop, the gateway becomes its next hop.
 fn add_default_routes(lease: &mut AddResult) {
     for family in Family::BOTH {
         let mut ips = lease.ips.iter().filter(|ip| Family::of(ip.address.addr()) == family);

@@ -42,8 +42,8 @@ impl<const SIZE: usize> Arena<SIZE> {
         (self.base().addr()..self.base().addr() + SIZE).contains(&pointer.addr())
     }
 
-    /// Reserves a piece of the block. Returns its offset, and the offset from which bytes were never used. `None` if it
-    /// does not fit.
+    /// Reserves a piece of the block, or returns `None` if there is no room. Returns two offsets: the start of the
+    /// piece, and the start of the bytes that were never used before this call.
     fn reserve(&self, layout: Layout) -> Option<(usize, usize)> {
         let base = self.base().addr();
         let mut used = self.used.load(Ordering::Relaxed);
@@ -63,9 +63,9 @@ impl<const SIZE: usize> Arena<SIZE> {
     }
 }
 
-// SAFETY: pieces of the block do not overlap. `used` grows by compare-and-swap before the pointer to a piece is
-// returned, and only the owner of the last piece makes it smaller, in the same way. All bytes that were ever used are
-// below `highest`, because it grows before a piece is returned and never becomes smaller.
+// SAFETY: threads never get overlapping pieces, because `used` changes only by compare-and-swap. `used` grows before a
+// piece is handed out, and only the owner of the last piece lowers it. `highest` also grows before a piece is handed
+// out, and never shrinks. So all bytes that were ever used are below `highest`.
 unsafe impl<const SIZE: usize> Sync for Arena<SIZE> {}
 
 // SAFETY: `alloc` returns a piece of the block that is aligned, large enough and not used by others, or memory of the

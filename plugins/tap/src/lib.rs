@@ -1,10 +1,10 @@
 //! The network driver `tap`: each container gets a tap device, which a program in the container opens. A virtual
 //! machine in the container uses the tap as its network card.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). Their parameter `owner` names the network, the container and the interface, whereas the configuration key
-//! `owner` is a user id. The *sandbox* is the container's network namespace.
+//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes:
+//!
+//! - `endpoint` describes the tap device in the container's network namespace (the *sandbox*).
+//! - `join` adds the addresses and routes from the IPAM plugin's result (`lease`).
 
 #![forbid(unsafe_code)]
 

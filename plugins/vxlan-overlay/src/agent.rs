@@ -53,9 +53,12 @@ impl LocalSettings<'_> {
     /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the host subnets for
     /// this host's containers.
     ///
-    /// If the agent is stopped, ADD uses the host subnets that this host already has. The new container then reaches
-    /// only local containers until the agent starts. For a Kubernetes pod, ADD fails instead: the pod would count as
-    /// ready although other nodes cannot reach it.
+    /// If the agent is stopped:
+    ///
+    /// - In a Kubernetes pod network, ADD fails. Otherwise the pod would count as ready although other nodes cannot
+    ///   reach it.
+    /// - In any other network, ADD uses the host subnets that this host already has. The new container reaches only
+    ///   local containers until the agent starts.
     pub(crate) fn ask(&self, request: &Request, context: &Context<'_>) -> Result<Response, Error> {
         let response = send(context, &self.to_agent_request(request)?)
             .map_err(|error| error.to_string())

@@ -40,8 +40,9 @@ pub struct Overlay {
     /// The interfaces on which the firewall accepts VXLAN packets until the control plane (`overlay-agent` or EVPN) has
     /// provided the other hosts' addresses.
     ///
-    /// Empty for an unencrypted network whose `overlay-agent` is newer than 0.1.0-beta. An encrypted network has the
-    /// WireGuard device here.
+    /// - With EVPN, or with `overlay-agent` 0.1.0-beta: the underlay's interfaces.
+    /// - In an encrypted network: the WireGuard device.
+    /// - Otherwise: none.
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.

@@ -125,9 +125,9 @@ the VXLAN device are deleted with the last container.";
         };
         network.resources.extend([SharedResource::Link(vxlan), SharedResource::Port { link: name.clone(), flags }]);
 
-        // A control plane (`overlay-agent` or EVPN) finds local containers in the bridge's static FDB and neighbour
-        // entries, and adds the entries for remote containers. Without a control plane, this plugin adds the remote
-        // entries from its configuration. `exact` deletes the entries that flood frames to unlisted hosts.
+        // Remote containers need FDB and neighbour entries. If there is a control plane (`overlay-agent` or EVPN), it
+        // adds them, and finds the local containers in the bridge's static entries. Otherwise this plugin adds the
+        // entries from its configuration. `exact` stops the flooding of frames to hosts that are not configured.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
@@ -171,8 +171,8 @@ the VXLAN device are deleted with the last container.";
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let mut join = self.join_bridge(owner, sandbox, lease)?;
-        // cnm sets this flag when it sets up an overlay without a container, perhaps before Docker starts. If Docker
-        // found forwarding enabled, it would not set the FORWARD chain's policy to DROP.
+        // cnm passes `skipIpForward` when it sets up an overlay without a container, perhaps before Docker starts. If
+        // Docker found `ip_forward` already enabled, it would not set the FORWARD chain's policy to DROP.
         if self.skip_ip_forward {
             join.network.retain(|resource| !matches!(resource, SharedResource::IpForwarding { family: Family::V4 }));
         }

@@ -31,8 +31,8 @@ pub(crate) struct HostSubnets {
 pub(crate) struct Subnets {
     /// The subnets of the network.
     pub(crate) network: Vec<IpNet>,
-    /// The address ranges from which this host assigns container addresses. A range that is used as configured, such as
-    /// one with `rangeStart`, is listed only if the network has a control plane (`overlay-agent` or EVPN).
+    /// The address ranges from which this host assigns container addresses. With a control plane (`overlay-agent` or
+    /// EVPN), all ranges are listed. Without one, only this host's parts of the `divided` subnets are listed.
     pub(crate) host: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of one host's range.
     pub(crate) divided: Vec<(IpNet, u8)>,

@@ -252,8 +252,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         return Err(Error::config(msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
-    // Name WireGuard support as a possible cause, although `has_feature` has returned true. It also returns true on
-    // hosts whose kernel modules cannot be listed.
+    // The kernel may still lack WireGuard, so mention it in the error. The check above also passes on a host whose
+    // kernel modules cannot be listed.
     let msg = format!(
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard

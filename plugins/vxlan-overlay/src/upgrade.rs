@@ -12,9 +12,10 @@ pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
 
 /// Returns whether the overlay's bridge has an address in each range that 0.1.0-beta would have chosen for this host.
 ///
+/// 0.1.0-beta derives the ranges from the host's tunnel address, without reserving them through `overlay-agent`. The
+/// other hosts still treat these ranges as taken, so this host can keep them.
+///
 /// `divided` lists the subnets that the hosts divide up, each with the prefix length of one host's range.
-/// 0.1.0-beta derives a host's ranges from its tunnel address, and does not claim them through `overlay-agent`. This
-/// host can keep using them, because the other hosts treat them as taken.
 pub(crate) fn uses_unclaimed_subnets(context: &Context<'_>, vxlan: &Vxlan, divided: &[(IpNet, u8)]) -> bool {
     let links = context.host.links().unwrap_or_default();
     let device = links.iter().find(|link| matches!(link.kind, LinkKind::Vxlan(existing) if existing.vni == vxlan.vni));

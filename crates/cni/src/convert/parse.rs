@@ -9,8 +9,8 @@ use crate::{AddResult, Code, Dns, Error, Interface, Ip, Route, Version};
 impl AddResult {
     /// Parses a result. Its version is its `cniVersion`, or `default` if it has none. `null` is an empty result.
     ///
-    /// `ips[].interface` must be the index of a listed interface. If no interfaces are listed, as in results of IPAM
-    /// plugins, every index is valid: the calling plugin adds the interfaces later.
+    /// If the result lists interfaces, `ips[].interface` must be the index of one of them. Otherwise every index is
+    /// valid: an IPAM plugin, for example, leaves it to the calling plugin to add the interfaces.
     ///
     /// # Errors
     /// Code 6 or 7, with the path of the invalid value.

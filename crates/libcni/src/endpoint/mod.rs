@@ -159,8 +159,8 @@ impl Locator {
                 return Ok(marked);
             }
         }
-        // No marked link was found. In the namespace at `attachment.netns`, look for an unmarked link that resembles
-        // ADD's saved result, for example by its MAC and IP addresses.
+        // No link has a name or alias that identifies the attachment. So search `attachment.netns` for a link that
+        // resembles ADD's saved result, for example by its MAC and IP addresses.
         if let Some(namespace) = &saved
             && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
         {

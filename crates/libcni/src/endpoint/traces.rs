@@ -1,14 +1,16 @@
 //! Finds the link that an ADD has created inside a container's network namespace. This is needed if no veth on the host
 //! leads to the container, as with macvlan.
 //!
-//! cnm's links have a mark: an alias that identifies the attachment. Other links are recognised by their traces
-//! in the saved result: the interface name, the MAC address and the IP addresses.
+//! The caller tries these steps in order:
 //!
-//! The "saved result" is the output of ADD that the runtime has stored, and the "saved path" is that ADD's `CNI_NETNS`.
-//! The caller first searches by the mark (`find_marked`), then by the traces at the saved path (`find_unmarked`), and
-//! then in the other namespaces (`find_hidden`). If no link is found, it calls `without_link`. In the returned
-//! [`Endpoint`], `netns` is the path that DEL will get, and [`LinkState::Foreign`] means that the link is not known to
-//! be cnm's.
+//! 1. `find_marked` looks for cnm's mark: a link alias that identifies the attachment.
+//! 2. `find_unmarked` looks in ADD's `CNI_NETNS` for the link's traces: the interface name, the MAC address and the IP
+//!    addresses in ADD's saved result.
+//! 3. `find_hidden` searches the other namespaces.
+//! 4. `without_link` handles the case that no link was found.
+//!
+//! In the returned [`Endpoint`], `netns` is the path that DEL will get. [`LinkState::Foreign`] means that the link is
+//! not known to be cnm's.
 
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
@@ -74,21 +76,22 @@ impl<'a> Traces<'a> {
             if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
                 return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
             }
-            // The link matches ADD's saved result only in part, so it may belong to another container. Give DEL the
-            // namespace's path only if the link has a saved IP address or the saved MAC address (see
-            // `has_identifying_mac`). Never give DEL a path in `/proc`, because the PID may have been reused.
+            // The link matches ADD's saved result only in part, so it may belong to another container. DEL gets the
+            // namespace's path only if both conditions hold:
+            // - The path is outside `/proc`. A PID in the path could have been reused.
+            // - A saved IP address or the saved MAC address identifies the link.
             let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
             similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
         }
         Ok(similar)
     }
 
-    /// Whether the alias of a link, or of its veth peer on the host, names another attachment. `id` is the nsid of the
-    /// link's sandbox.
+    /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
+    /// attachment. `id` is the nsid of the link's sandbox.
     ///
-    /// Always returns false if the runtime may have called a meta plugin like Multus (neither `needs_link` nor
-    /// `had_veth` is set). Multus calls cnm with another network name than the runtime has saved. The alias contains
-    /// that name, so even the attachment's own link would seem to belong to another attachment.
+    /// Without `needs_link` or `had_veth`, the alias proves nothing, because the runtime may have called a meta plugin
+    /// like Multus. Multus passes a different network name to cnm, so even the alias of the attachment's own link would
+    /// not match.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -108,8 +111,8 @@ impl<'a> Traces<'a> {
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
-            // Another attachment's mark rules the link out, unless a meta plugin like Multus may have called cnm with
-            // another network name.
+            // With `needs_link`, a different mark proves that the link belongs to another attachment. Without
+            // `needs_link`, a meta plugin like Multus may just have passed a different network name to cnm.
             Some(_) if self.needs_link => false,
             _ => self.has_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };

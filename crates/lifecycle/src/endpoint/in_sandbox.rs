@@ -89,8 +89,8 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
 
 /// Searches the other network namespaces for the endpoint's link and deletes it: the container may have moved the link.
 ///
-/// Also deletes the network's links that have no alias. A running ADD holds the host lock until it has set the alias,
-/// and this function takes that lock. So such a link can only be left over from a killed ADD.
+/// Also deletes the network's links that a killed ADD has left without an alias. A running ADD is not affected: it
+/// holds the host lock until it has set the alias, and this function waits for the lock.
 fn delete_in_other_netns(kernel: &mut dyn LockableKernel, owner: &Owner, spec: &LinkSpec) -> Result<(), Error> {
     let tag = owner.tag();
     let group = network_group(&owner.network);

@@ -185,8 +185,8 @@ pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous
     let is_port = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(is_port)) {
-        // Check that `recorded` is a veth. It is prevResult's first host interface other than the configured bridge. If
-        // the configuration has switched to another bridge since ADD, that interface is the old bridge.
+        // Accept only a veth. If the configuration has switched to another bridge since ADD, `recorded` is the old
+        // bridge.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
@@ -210,9 +210,8 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // Decide whether to write the veth's alias:
-    // - If the alias already identifies this attachment, compare only its list of links that the network uses but cnm
-    //   has not created, such as an administrator's bridge.
+    // The alias has the attachment's tag, and lists the network's foreign links, such as an administrator's bridge.
+    // - If the tag is right, rewrite the alias only if the foreign links have changed.
     // - Otherwise write the alias only if cnm has named the veth. A veth with another name comes from the reference
     //   plugins, and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {

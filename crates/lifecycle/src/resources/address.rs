@@ -215,8 +215,8 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // `longest` is the most specific subnet through which the host reaches the gateway. In many clouds there is
-        // none: the gateway has its own /32 or /128 route, which the new subnet cannot override.
+        // `longest` is the most specific subnet through which the host reaches the gateway. In many clouds, the gateway
+        // is in none of the host's subnets, and has a /32 or /128 route. The new subnet cannot override such a route.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(may_be_diverted) {
             lost.push((route.link, format!("the host's default gateway {gateway}")));

@@ -3,9 +3,9 @@
 //! An *intent* is a goal such as "masquerade this subnet", from which the firewall derives rules. Rules are *stale* if
 //! their endpoint or network does not exist any more.
 //!
-//! cnm recognises the existing endpoints by the aliases that it gives their links. The reference plugins set no such
-//! alias, so a rule that they may have created can look stale without proof. The argument `Untraceable` selects where
-//! such rules are deleted: in all networks, or only in networks whose links cnm has created.
+//! cnm finds the existing endpoints by their link aliases. The reference plugins set no such alias, so the rules of
+//! their running containers can look stale, too. `Untraceable` selects the networks in which such doubtful rules are
+//! deleted.
 
 use cni::Error;
 use model::errno::{EADDRINUSE, EEXIST};
@@ -45,9 +45,9 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     if intents.is_empty() {
         return Ok(());
     }
-    // With `may_wait`, a host port that another container has published is no conflict: this container gets the port
-    // after the other container's DEL. But if the other container is already gone, that DEL never comes. So try without
-    // `may_wait` first: a conflict then triggers the deletion of stale rules.
+    // Try without `may_wait` first, so that an occupied host port causes a conflict, and stale rules get deleted. With
+    // `may_wait`, this container would queue for the port until the DEL of the container that occupies it. If that
+    // container is already gone, the DEL never comes.
     let mut without_waiting = intents.to_vec();
     for intent in &mut without_waiting {
         if let Intent::Publish(publication) = intent {

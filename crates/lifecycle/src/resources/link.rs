@@ -17,8 +17,8 @@ use crate::session::Session;
 
 /// Creates and configures a host link that a network's containers share, such as a bridge.
 ///
-/// The link is brought up last. So an existing link that is down may be half configured, by a concurrent or killed
-/// process. This call then configures the link again, which is harmless.
+/// Bringing the link up is the last step. If the link exists but is down, a concurrent or killed process may have left
+/// it half configured. This call then repeats the configuration, which is harmless.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     network: &str,

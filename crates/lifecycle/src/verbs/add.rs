@@ -80,8 +80,8 @@ impl<D: Driver> PendingAdd<'_, D> {
             // Set the alias before creating any firewall rule: DEL derives the rules to delete from the addresses in
             // the alias.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            // The alias also lists the network's links that cnm has not created, such as an administrator's bridge, so
-            // that a repair never recreates them. `""` is the link's previous alias: a new link has none.
+            // The new veth's alias also lists the network's links that cnm has not created, such as an administrator's
+            // bridge, so that a repair never recreates them. The veth has no previous alias, hence `""`.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));

@@ -149,8 +149,8 @@ pub fn check_chained<C: Chained>(
             && let Intent::Publish(publication) = intent
             && publication.backend == Backend::Iptables
         {
-            // The reference plugin has published this port, and creates fewer masquerading rules than cnm. So do not
-            // require these rules.
+            // Do not require masquerading rules for a port that the reference plugin has published. That plugin creates
+            // fewer of them than cnm.
             publication.masquerade = Hairpin::Off;
         }
     }

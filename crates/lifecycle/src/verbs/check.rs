@@ -60,8 +60,8 @@ impl<D: Driver> Verbs<'_, D> {
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut network)?;
         resources::check_all_shared(session, &network)?;
 
-        // Holds the host-side veth's expected name and its actual name if they differ, which means that the reference
-        // plugin has created the veth pair.
+        // If the reference plugin has created the veth pair, the host-side veth has another name than cnm expects.
+        // `renamed` is then (expected name, actual name).
         let mut renamed = None;
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
@@ -78,9 +78,8 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Check the addresses of `CNI_IFNAME` if this driver creates that interface, or is the driver `host`
-        // (`Isolation::Host`), which reports the host's interfaces. With a driver like `loopback`, the interface
-        // belongs to another plugin, such as `bridge`.
+        // Skip the addresses of `CNI_IFNAME` for a driver like `loopback`, because another plugin creates that
+        // interface. The driver `host` creates no interface either, but it reports the host's addresses, so check them.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -124,11 +123,10 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks that the alias of the veth `port` names each link of the network that cnm did not create, such as an
-/// administrator's bridge.
+/// Checks the list of foreign links in the alias of the veth `port`. These are the network's links that cnm did not
+/// create, such as an administrator's bridge.
 ///
-/// If such a link is deleted, the alias tells `cnm repair --watch` not to recreate it. Earlier releases did not write
-/// these names.
+/// `cnm repair --watch` does not recreate the listed links. Earlier releases did not write the list.
 fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
     let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;

@@ -19,8 +19,8 @@ impl<D: Driver> Verbs<'_, D> {
     /// Disconnects a container's interface (`owner`) from the network. `previous` is the result of ADD, if the runtime
     /// has kept it.
     ///
-    /// The addresses are released last, so that no other container gets an address that is still in use. Only a DHCP
-    /// lease is released first, because the release is sent through the container's link.
+    /// With DHCP, the lease is released first, because the release is sent through the container's link. Any other IPAM
+    /// plugin is called last, so that no other container gets an address that is still in use.
     ///
     /// # Errors
     /// Tries every step, and reports all failures in one error.

@@ -85,8 +85,8 @@ impl Attached<'_> {
         // With the lock, the DEL of another endpoint cannot delete links that were just restored.
         let mut lock = HostLock::take(kernel, LockMode::Shared)?;
         let session = &mut Session::new(lock.kernel(), &mut state);
-        // Stop if a link that another program has created, such as an administrator's bridge, is missing or down.
-        // A missing link cannot show who created it, so ADD has listed these foreign links in `alias`.
+        // Fail if another program's link, such as an administrator's bridge, is missing or down. ADD has listed such
+        // foreign links in the alias of the container's veth, so they are known even after their deletion.
         let foreign = link::foreign_links(session, &network.resources, alias)?;
         link::require_foreign(session, &network.resources, &foreign)?;
         self.keep_bridge_macs(session, &mut network)?;
@@ -100,7 +100,7 @@ impl Attached<'_> {
         let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
         if let (Some(port), Some(link)) = (port, &endpoint.link) {
-            // `port` is the real name of the host's veth. Put that name into the descriptions; no link is renamed.
+            // Make the resources refer to the host's veth by its actual name, `port`. No link in the kernel is renamed.
             rename_link(&mut link_resources, &link.name, &port);
             rename_link(&mut lease_resources, &link.name, &port);
             // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
@@ -111,8 +111,8 @@ impl Attached<'_> {
         // A `Session` borrows `kernel`, which `firewall::repair` needs, too. So each step gets a new `Session`; all
         // share the link cache in `state`.
         resources::repair_all(&mut Session::new(kernel, &mut state), &link_resources)?;
-        // The firewall rules (intents) need the interface names that netfilter sees: no altnames, and for masquerading
-        // the VRF's name.
+        // Netfilter does not match altnames, so put the interfaces' primary names into the rules. If an interface is in
+        // a VRF, its masquerading rules get the VRF's name.
         firewall::use_kernel_names(&mut Session::new(kernel, &mut state), &mut intents)?;
         firewall::repair(kernel, owner, &intents)?;
 

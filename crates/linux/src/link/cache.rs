@@ -36,7 +36,7 @@ pub(super) struct LinkCache {
     other_netns_links: HashMap<i32, Vec<OtherNetns>>,
 }
 
-/// Switches the cache on, for the network namespace of the calling thread. Without privileges, it stays off.
+/// Tries to enable the cache for the calling thread's network namespace. Without privileges, the cache stays off.
 pub(crate) fn enable() {
     *lock() = subscribe()
         .map(|notifications| LinkCache {

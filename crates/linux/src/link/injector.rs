@@ -88,9 +88,9 @@ impl Injector {
 
 impl Drop for Injector {
     fn drop(&mut self) {
-        // Closing `self.file` deletes the link, too, so errors can be ignored. But a veth would disappear only some
-        // time later, so delete the link explicitly.
-        // The arguments are the fields of `struct ifinfomsg`: family, index, flags and the mask of changed flags.
+        // Delete the link explicitly, so that it is gone at once. Ignore errors: closing `self.file` deletes the link,
+        // too, although a veth then disappears with a delay.
+        // The arguments of `header` are the family, the index, the flags and the mask of changed flags.
         let header = header(0, self.index, 0, 0);
         let _ = send(&mut self.sockets, |batch| {
             batch.message(libc::RTM_DELLINK, flags::ACK, &header);

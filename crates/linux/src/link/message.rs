@@ -60,8 +60,8 @@ pub(super) struct References {
 
 /// Creates a link under `name`. The kernel refuses it with `EEXIST` if the name is taken.
 ///
-/// The kernel echoes the new link (`NLM_F_ECHO`), which saves a lookup. There is no echo if the link is created in
-/// another network namespace.
+/// If the link is created in the socket's own network namespace, the kernel replies with the new link (`NLM_F_ECHO`).
+/// This saves a lookup.
 pub(super) fn create(batch: &mut Batch, spec: &LinkSpec, name: &str, references: References) {
     let link_flags = if spec.up { IFF_UP } else { 0 } | if spec.promisc { IFF_PROMISC } else { 0 };
     let link_flags = link_flags.cast_unsigned();

@@ -73,8 +73,8 @@ fn list(
 ) -> Result<Vec<OtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
-        // The dump names each parent's namespace by an ID from `ip netns list-id` on the host. If a parent is on the
-        // host, the kernel has just added the host's own namespace to that list. So look up `host_id` again.
+        // Look up `host_id` again. The kernel assigns a netns ID to the host's own namespace when a dump first reports
+        // a link whose parent is on the host.
         *host_id = get_host_id(sockets)?;
     }
 

@@ -60,7 +60,8 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
 /// Whether a VXLAN device has other receive flags (`VXLAN_F_RCV_FLAGS`) than cnm's devices. The kernel then does not
 /// let them share a UDP port.
 pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
-    /// `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`, `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA`, `IFLA_VXLAN_VNIFILTER`.
+    /// The netlink attributes that enable a receive flag with the value 1: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
+    /// `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA` and `IFLA_VXLAN_VNIFILTER`.
     const SWITCHES: [u16; 4] = [20, 22, 25, 30];
     /// `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL` and `IFLA_VXLAN_GPE`, which have no value.
     const FLAGS: [u16; 3] = [23, 24, 27];

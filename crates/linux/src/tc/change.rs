@@ -18,8 +18,8 @@ const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
-/// Smallest and largest `quantum`: the bytes that a class may send at a time. cnm uses a tenth of the rate within these
-/// bounds. Given no quantum, the kernel also takes a tenth, but logs a warning if that is too small or too large.
+/// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. The kernel's default is a tenth
+/// of the rate, and causes a warning if it is too small or too large. So cnm clamps that value to these bounds.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
 /// Appends the netlink message for a qdisc, class or filter change to `batch`. `link` is the interface index.

@@ -42,11 +42,10 @@ pub struct Network {
     pub resources: Vec<SharedResource>,
     /// How long the network keeps its host links.
     pub lifetime: LinkLifetime,
-    /// Whether the network must stay set up on a host without containers. For example, an overlay with `ingress` still
-    /// forwards published ports to other hosts.
+    /// Whether GC and the last DEL keep the network's links and firewall rules. For example, an overlay with `ingress`
+    /// needs them to forward published ports to other hosts.
     ///
-    /// If so, GC and the last DEL keep the links and firewall rules. `cnm network rm` or `cnm prune` deletes them once
-    /// the network's configuration is removed.
+    /// Once the network's configuration is removed, `cnm network rm` or `cnm prune` deletes the links and rules.
     pub stays: bool,
     /// Where DEL and GC look for the links of remaining endpoints. The shared objects are deleted when no endpoint
     /// remains.
@@ -163,8 +162,8 @@ pub enum Need {
     /// The host must have a parent interface of this name. STATUS reports code 50 (ADD would fail) if the interface is
     /// missing, and code 51 (limited connectivity) if it is down.
     Parent(String),
-    /// The host's link of this name must not be down; otherwise STATUS reports limited connectivity (code 51). ADD
-    /// creates the link if it does not exist.
+    /// If the host's link of this name is down, STATUS reports limited connectivity (code 51). A missing link is fine,
+    /// because ADD creates it.
     NotDown(String),
     /// The bridge of this name must have VLAN filtering on. If the bridge does not exist yet, the kernel must support
     /// VLAN filtering.

@@ -56,8 +56,8 @@ pub enum SharedResource {
         link: String,
         /// The address that the link must have.
         address: Address,
-        /// Whether to replace another address of the same family on the link. Otherwise such an address is an error.
-        /// For IPv6, only an address with an overlapping subnet counts.
+        /// Whether to replace a conflicting address on the link instead of failing. Any two IPv4 addresses conflict.
+        /// Two IPv6 addresses conflict if their subnets overlap.
         force: bool,
     },
     /// A link must be up.

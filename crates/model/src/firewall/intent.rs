@@ -46,9 +46,8 @@ pub enum Intent {
         /// The only source address allowed.
         mac: Mac,
     },
-    /// Drops IPv6 router advertisements that endpoints send, so that other endpoints do not configure themselves by
-    /// them. One rule covers the bridge ports of all cnm networks, and is never deleted. Without nftables for bridges
-    /// there is no such rule.
+    /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. One rule
+    /// covers the bridge ports of all cnm networks, and is never deleted.
     DropRouterAdvertisements,
     /// Restricts what is forwarded from and to a network. The rules exist once per network, and always use nftables.
     Isolate {
@@ -74,8 +73,8 @@ pub enum Intent {
         address: IpNet,
         /// Which connections are accepted.
         mode: Inbound,
-        /// With [`Inbound::HostPorts`]: interfaces of the host from which connections to published ports are also
-        /// accepted at the endpoint's own address.
+        /// The trusted host interfaces, for the mode [`Inbound::HostPorts`]. Clients behind these interfaces may also
+        /// reach a published port directly at the container's address.
         trusted: Vec<String>,
     },
     /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies.
@@ -90,8 +89,8 @@ pub enum Intent {
     },
     /// Accepts VXLAN packets for an overlay only from its other hosts.
     ///
-    /// Otherwise, every host that can send packets to this one could send frames into the overlay. The rules exist once
-    /// per network, and always use nftables.
+    /// Without these rules, any machine that can reach this host could send frames into the overlay. The rules exist
+    /// once per network, and always use nftables.
     Vxlan {
         /// UDP port.
         port: u16,
@@ -303,10 +302,10 @@ pub trait Firewall {
     /// different. Returns no messages if the network [has outdated rules](Firewall::has_outdated_rules).
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
-    /// Deletes the rules that `plugin` has created only for the attachment `owner`, from every backend.
+    /// Deletes `plugin`'s rules for the attachment `owner` from every backend, whether cnm or the corresponding
+    /// reference plugin has created them.
     ///
-    /// Also deletes rules that the corresponding reference plugin created for the attachment. Missing rules are not an
-    /// error.
+    /// The network's shared rules stay. Missing rules are not an error.
     ///
     /// `known` are the intents that ADD has installed for `owner`, if the caller can reconstruct them. Some rules of
     /// the reference plugins can only be found by the addresses in these intents. The caller does not hold the host

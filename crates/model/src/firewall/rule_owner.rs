@@ -20,12 +20,13 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether cnm may delete the rules as stale as soon as their container or network has no link on the host. True if
-    /// cnm has certainly created the rules, and knows which link to look for.
+    /// Whether cnm has certainly created the rules, and knows which link belongs to their container or network. If so,
+    /// cnm deletes the rules as stale once that link is gone.
     ///
-    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Such rules are
-    /// deleted as stale only if a link on the host shows that cnm manages their network, or if existing rules conflict
-    /// with an ADD.
+    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Stale rules that
+    /// are not traceable are deleted only in two cases:
+    /// - A link on the host shows that cnm manages their network.
+    /// - An ADD conflicts with existing rules.
     pub is_traceable: bool,
 }
 
@@ -43,7 +44,7 @@ pub enum RuleOwnerId {
     },
     /// A container in one network owns the rules. The rules do not record the name of its interface.
     Container(Owner),
-    /// The rules accept a subnet's packets in another program's firewall, and no record says which network needs them.
+    /// The rules let a subnet's packets through another program's firewall. The subnet's network is unknown.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,

@@ -86,8 +86,8 @@ impl RoutingRule {
         let rule = |priority, iif: &str, dst, action| Self { priority, iif: iif.to_owned(), dst, action, network: 0 };
         let everywhere = IpNet::new_assert(Ipv6Addr::UNSPECIFIED.into(), 0);
         vec![
-            // Repeat the kernel's `lookup local` rule. Hosts with VRFs move it after all other rules, so the `prohibit`
-            // rules below would drop packets to the host itself.
+            // Let packets reach the host itself before the `prohibit` rules below can drop them. The kernel's own
+            // `lookup local` rule is not enough, because hosts with VRFs move it after all other rules.
             rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(LOCAL)),
             // `iif lo` matches the packets that the host itself sends.
             rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(MAIN)),

@@ -15,9 +15,10 @@ pub struct SourceRouting {
     pub link: String,
     /// The link's addresses, with their gateways.
     pub sources: Vec<Source>,
-    /// The routing table for packets from the link's addresses. cnm does not change the routes in this table.
+    /// The routing table for packets from the link's addresses.
     ///
-    /// With `None`, cnm picks an unused table for each address, and copies the link's routes there.
+    /// If a table is given, cnm leaves its routes unchanged. With `None`, cnm picks an unused table for each address,
+    /// and copies the link's routes into that table.
     pub table: Option<u32>,
     /// Which of the link's routes stay in the table `main` after they are copied to the link's own table.
     pub kept: KeptRoutes,

@@ -26,9 +26,9 @@ pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 /// The protocols whose conntrack entries must be deleted when a published port changes.
 const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
-/// Deletes the UDP and SCTP conntrack entries that still lead to an old destination after `redirections` were
-/// published. `of_same_ports` lists all valid redirections of these host ports, including other attachments'
-/// redirections.
+/// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
+///
+/// `redirections` are the new port mappings. `of_same_ports` are all containers' valid mappings of the same host ports.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
     of_same_ports: &[Redirection],
@@ -85,9 +85,10 @@ pub(crate) fn delete_without_target(
     for &(protocol, port) in changed {
         let earlier = earlier.get(&(protocol, port)).unwrap_or(&no_targets);
         let wanted = wanted.get(&(protocol, port)).unwrap_or(&no_targets);
-        let lost = earlier.reachable().filter(|target| !wanted.is_reachable(target));
-        let removed = earlier.unreachable.iter().filter(|target| !wanted.contains(target));
-        let families_with_losses: Vec<Family> = lost.chain(removed).map(|target| Family::of(target.ip())).collect();
+        let went_away = earlier.reachable().filter(|target| !wanted.is_reachable(target));
+        let removed_while_unreachable = earlier.unreachable.iter().filter(|target| !wanted.contains(target));
+        let families_with_losses: Vec<Family> =
+            went_away.chain(removed_while_unreachable).map(|target| Family::of(target.ip())).collect();
         for family in Family::BOTH {
             if PROTOCOLS.contains(&protocol) || families_with_losses.contains(&family) {
                 requests.entry((family, protocol)).or_default().insert(port);
@@ -105,6 +106,7 @@ pub(crate) fn delete_without_target(
             let target = SocketAddr::from(flow.reply_source);
             // `flow.to` is the address that the client has connected to. It differs from `target` after DNAT.
             let is_misdirected = match target.ip() {
+                // The container is active or on standby.
                 _ if wanted.is_reachable(&target) => {
                     protocol == Protocol::Udp && wanted.standby.contains(&target) && flow.to != target.ip()
                 }

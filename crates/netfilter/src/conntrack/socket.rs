@@ -96,9 +96,8 @@ impl Conntrack {
 
     /// Returns the connections whose first packet was sent to one of these ports.
     ///
-    /// Since Linux 5.8, the kernel can filter by protocol and by a single port. Each request scans the whole table,
-    /// which takes milliseconds even if it is empty. So several ports share one request, and this function filters by
-    /// port.
+    /// A request takes milliseconds even if the conntrack table is empty, so all ports share one request. The kernel
+    /// (since 5.8) can filter by only one port, so this function filters the replies itself.
     pub(crate) fn flows(
         &mut self,
         family: Family,

@@ -43,12 +43,12 @@ pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
 
 /// Returns the address of the resolver's TCP socket, given the `address` of its UDP socket.
 ///
-/// Both are the same, except that TCP uses 127.0.0.1 if `address` is an IPv4 loopback address with a port other than
-/// 53.
+/// If `address` is an IPv4 loopback address with a port other than 53, TCP uses that port on 127.0.0.1. Otherwise TCP
+/// uses `address` itself.
 ///
-/// The reason is that a transparent proxy in the container intercepts TCP to all addresses except 127.0.0.1 and `::1`.
-/// The proxy would connect to the socket's real port, and would not recognise the responses, whose source port is
-/// rewritten to 53.
+/// Using 127.0.0.1 bypasses a transparent proxy in the container, which intercepts TCP to all addresses except
+/// 127.0.0.1 and `::1`. The proxy would connect to the socket's real port. It would not recognise the responses,
+/// because their source port is rewritten to 53.
 #[must_use]
 pub fn tcp_socket_address(address: SocketAddr) -> SocketAddr {
     let is_redirected = address.ip().is_loopback() && address.port() != DNS_PORT;

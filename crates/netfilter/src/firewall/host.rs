@@ -30,10 +30,10 @@ use crate::wire::{Nft, Reply, cache};
 /// calling thread is at the first use.
 #[derive(Debug)]
 pub struct HostFirewall {
-    /// The names of `overlay-agent`'s overlays whose rules against unknown VXLAN senders were intact at an earlier call
-    /// of `restore_vxlan_filter`.
+    /// The names of the overlays that are known to use `overlay-agent`, because `restore_vxlan_filter` has seen the
+    /// agent's rules against unknown VXLAN senders.
     ///
-    /// If another program deletes these rules, that method may restore them.
+    /// If another program deletes an overlay's rules, this list shows that they should be restored.
     pub(super) agent_overlays: Vec<String>,
     /// The socket for nf_tables, opened on first use.
     nft: Option<Result<Nft, KernelError>>,
@@ -260,8 +260,8 @@ impl HostFirewall {
             return;
         }
 
-        // These rules need no accept rules, so the extra requests and the callback are empty. Ignore the error: the
-        // iptables backend must also work on kernels that lack nftables modules.
+        // Pass no extra requests and an empty callback, because other programs' firewalls need no change. Ignore the
+        // error: the iptables backend must also work on kernels that lack nftables modules.
         let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new())).unwrap_or_default();
         self.note(installed);
     }

@@ -1,8 +1,10 @@
 //! Implements the trait `Firewall` for [`HostFirewall`], by passing each intent to its backend (nftables or iptables).
 //!
-//! An *intent* is a plugin's request, such as "masquerade this subnet", and `owner` is the attachment for which the
-//! plugin was called. *Accept rules* are rules that cnm adds to other programs' firewalls. The host's settings file
-//! (`FirewallSettings`) controls them. The module `reference` handles rules of the CNI reference plugins.
+//! - An *intent* is a plugin's request, such as "masquerade this subnet".
+//! - `owner` identifies the container's interface for which the plugin was called.
+//! - *Accept rules* let containers' packets through other programs' firewalls, as configured in `FirewallSettings`.
+//!
+//! The module `reference` handles the rules that the CNI reference plugins have created.
 
 pub(crate) mod host;
 mod ingress;
@@ -83,8 +85,9 @@ impl Firewall for HostFirewall {
         }
 
         // Chains from the network's earlier configuration may contradict the new rules. Finding them needs a slow dump
-        // of the map `chain_users`, which records each chain's owners. So search only after a sign of change:
-        // - Installing the rules has met a conflict, or has added an owner to `chain_users`.
+        // of the nftables map `chain_users`. So search only if the configuration may have changed:
+        // - The new rules conflict with existing rules.
+        // - A chain has got a new entry in `chain_users`.
         // - `nft -f` has loaded the chains from a saved ruleset.
         // - `compare` has found a difference.
         // - `acceptPublishedPorts` has changed.

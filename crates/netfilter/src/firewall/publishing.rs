@@ -41,9 +41,8 @@ impl HostFirewall {
                 check_network(nft, publication)?;
             }
 
-            // `install` returns all valid redirections of these host ports, also other containers' redirections.
-            // `delete_misdirected` keeps the connections that follow one of them.
-            // If a missing kernel feature has caused an error, `explain` adds the feature's name.
+            // `of_same_ports` lists the valid DNAT targets of these host ports, including targets in other containers.
+            // `delete_misdirected` keeps the conntrack entries that lead to these targets.
             let of_same_ports =
                 nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
@@ -53,8 +52,8 @@ impl HostFirewall {
         }
 
         for publication in publications(intents, Backend::Iptables) {
-            // Fail if another container already publishes the host port with nftables. With `may_wait`, that is no
-            // error: this container takes over the port when the other container is deleted.
+            // Another container may already publish the host port with nftables. If `may_wait` is set, this container
+            // gets the port when the other container is deleted. Otherwise the conflict is an error.
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {

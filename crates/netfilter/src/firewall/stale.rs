@@ -6,8 +6,8 @@
 //! Stale rules appear, for example, when a host restores a saved ruleset at boot. The caller decides which of the
 //! listed owners are gone.
 //!
-//! Accept rules are cnm's rules in other programs' firewalls. For each subnet with such rules, `inet cnm` has an empty
-//! chain as a record. Accept rules whose record is missing are called unrecorded.
+//! Accept rules are cnm's rules in other programs' firewalls. cnm records them in the name of an empty chain in
+//! `inet cnm`, such as `accept-cni0-10.1.2.0/24`. If that chain is missing, the rules are called unrecorded.
 
 use std::collections::HashSet;
 
@@ -147,8 +147,8 @@ impl HostFirewall {
 
 /// Returns the subnets that have unrecorded accept rules in other programs' firewalls.
 ///
-/// cnm records each subnet's accept rules by an empty chain in `inet cnm`. The rules are unrecorded if that chain is
-/// gone. `comments` holds the comments of the accept rules in iptables.
+/// cnm records a subnet's accept rules in the name of an empty chain, such as `accept-cni0-10.1.2.0/24`. The rules are
+/// unrecorded if that chain is gone. `comments` holds the comments of the accept rules in iptables.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
     for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
@@ -163,8 +163,8 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
         let is_replaced = recorded.iter().any(|other| other.device == device && other.subnet == subnet);
         let address = if subnet.prefix_len() == subnet.max_prefix_len() { Some(subnet.addr()) } else { None };
         let id = RuleOwnerId::Subnet { subnet, comment, is_replaced };
-        // The rules' comment proves that cnm has created them, so they may be deleted once the subnet is unused
-        // (`is_traceable`).
+        // `is_traceable` lets cnm delete the rules once the subnet is unused. This is safe, because the rules' comment
+        // proves that cnm has created them.
         subnets.push(RuleOwner { id, device, address, is_traceable: true });
     }
     Ok(subnets)

@@ -9,8 +9,10 @@ use crate::nftables::features::forward_filter::ADMIN;
 use crate::wire::{Request, Step};
 
 impl HostFirewall {
-    /// Deletes cnm's tables, and the unused chains of the plugin `firewall` in iptables. No container may be
-    /// connected. Returns `false` if `table inet cnm` is kept, because it has rules of the administrator.
+    /// Deletes cnm's nftables tables, and the `firewall` plugin's unused iptables chains. Call it only when no
+    /// container is connected.
+    ///
+    /// If the administrator has rules in the chain `admin`, keeps `table inet cnm` and returns `false`.
     pub fn delete_tables(&mut self) -> Result<bool, KernelError> {
         unused::delete_forward_chains(self.nft()?, ADMIN_CHAIN)?;
         let Some(nft) = self.nft()? else { return Ok(true) };

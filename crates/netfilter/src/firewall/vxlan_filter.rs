@@ -10,11 +10,11 @@ use super::HostFirewall;
 use crate::nftables::vxlan_senders;
 
 impl HostFirewall {
-    /// Restores an overlay's check of VXLAN senders, if another program has deleted its rules.
+    /// Restores the rules that check an overlay's VXLAN senders, if another program has deleted them.
     ///
-    /// An overlay's control plane is `overlay-agent` or EVPN, and an overlay with EVPN must be left alone. But the
-    /// control plane is recorded in nftables, and may have been deleted with the rules. So the rules are restored only
-    /// if the caller knows that the overlay `uses_agent`, or if an earlier call has found the agent's rules intact.
+    /// Acts only if the overlay is known to use `overlay-agent`: either `uses_agent` is true, or an earlier call has
+    /// found the agent's rules intact. Any other overlay might use EVPN, and must be left alone. The nftables record
+    /// that identifies an EVPN overlay may have been deleted with the rules.
     pub fn restore_vxlan_filter(
         &mut self,
         kernel: &mut dyn LockableKernel,

@@ -1,11 +1,10 @@
-//! ADD, CHECK and DEL of the plugin `firewall` ([`Intent::Forward`]) for each backend. CHECK and DEL also handle rules
-//! that the reference plugin has created.
+//! ADD, CHECK and DEL of the plugin `firewall` for its backends nftables, iptables and firewalld. CHECK and DEL also
+//! handle rules that the reference plugin has created.
 //!
-//! An intent is a plugin's request to the firewall. Accept rules let the containers' packets through other programs'
-//! firewalls. A record is an empty chain in `inet cnm` whose name says which accept rules a subnet needs.
-//!
-//! The plugin's backends are nftables, iptables and firewalld. A `Forwarding` is its request for one attachment, and
-//! `owner` identifies that attachment. An `OwnerTag` is the hashed form of `owner` in the comments of rules.
+//! - An *intent* is a plugin's request to the firewall. This plugin's [`Intent::Forward`] holds a `Forwarding`.
+//! - `owner` identifies the container's interface. The rules' comments contain its hashed form, an `OwnerTag`.
+//! - *Accept rules* let the containers' packets through other programs' firewalls.
+//! - A *record* is an empty chain in `inet cnm`. Its name says which accept rules a subnet needs.
 
 use std::collections::HashSet;
 
@@ -32,10 +31,7 @@ pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwardin
     intents.iter().filter_map(|intent| if let Intent::Forward(forwarding) = intent { Some(forwarding) } else { None })
 }
 
-/// Returns the `firewall` plugin's requests that select the iptables backend.
-///
-/// `install_nftables` handles the requests for nftables and firewalld, because [`Required`] lists all their chains and
-/// set elements.
+/// Returns the `firewall` plugin's requests for the iptables backend. `install_nftables` handles the other backends.
 fn forwardings_by_iptables(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
     forwardings(intents).filter(|forwarding| forwarding.forwarding_backend == ForwardingBackend::Iptables)
 }
@@ -97,8 +93,7 @@ impl HostFirewall {
     /// Updates a network's accept rules in other programs' firewalls to match the `firewall` plugin's key
     /// `acceptPublishedPorts`.
     ///
-    /// The main plugin, such as `bridge`, creates accept rules, too, but cannot see that key. So its rules are updated
-    /// as well.
+    /// This includes the accept rules of the main plugin, such as `bridge`, which cannot see the key.
     pub(crate) fn correct_accepts_of_network(&mut self, forwarding: &Forwarding) -> Result<(), KernelError> {
         let nft = self.required_nft()?;
         let mut in_iptables = Vec::new();
@@ -106,8 +101,8 @@ impl HostFirewall {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
             let mut steps = other_tables::correct(nft, &accepts(&records))?;
-            // `iptables_accept::create` writes rules for whole subnets. Skip the records of containers with
-            // `backend: iptables`, because each of their addresses has its own iptables rules.
+            // `iptables_accept::create` writes rules for whole subnets. Skip the containers with `backend: iptables`,
+            // which have separate iptables rules for each address.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
             in_iptables = accepts(&records);
             let replies = nft.ask(&iptables_accept::requests(&in_iptables))?.replies;
@@ -128,8 +123,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             iptables::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
-                // Other programs' nftables tables and firewalld can still drop the packets. So create accept rules for
-                // these firewalls, too, and the empty chains in `inet cnm` that record these rules.
+                // Other programs' nftables tables and firewalld can still drop the packets, so they need accept rules,
+                // too. First create the empty chains in `inet cnm` whose names say which accept rules are needed.
                 let required = Required::beside_iptables(owner, forwarding);
                 // The empty list and the callback add no further look-ups or changes to the transaction.
                 let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
@@ -154,8 +149,8 @@ impl HostFirewall {
         for forwarding in forwardings_by_iptables(intents) {
             differences.extend(iptables::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
-                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables, and not their records in
-                // `inet cnm`, because that release creates no records.
+                // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
+                // chains in `inet cnm` whose names describe these rules, but 0.1.0-beta did not.
                 let accepts = Required::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
                 let is_stated = forwarding.accepts_published.is_some();
@@ -236,8 +231,8 @@ impl HostFirewall {
 
     /// Deletes the forwarding rules of the endpoints that `select` matches.
     ///
-    /// `has_elements` is true if such an endpoint uses chains in the table `inet cnm`. `programs` lists the iptables
-    /// variants (nft, legacy) to search for rules.
+    /// `has_elements` says whether any of these endpoints has set elements in the table `inet cnm`. `programs` lists
+    /// the iptables variants (nft, legacy) to search for rules.
     fn delete_forwarding(
         &mut self,
         network: &str,
@@ -275,9 +270,10 @@ impl HostFirewall {
     }
 }
 
-/// Returns the callback that DEL or GC calls with the accept rules that nobody needs any more. The callback returns the
-/// steps of an nf_tables transaction. These steps delete the rules from iptables, and mark their subnets for removal
-/// from firewalld.
+/// Returns the callback with which DEL and GC delete unused accept rules.
+///
+/// The callback builds the steps of an nf_tables transaction. The steps delete the rules from iptables, and mark the
+/// rules' subnets for removal from firewalld.
 pub(crate) fn delete_accepts(network: &str) -> impl Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     move |nft, accepts| {
         let mut steps = iptables_accept::delete(nft, accepts)?;

@@ -106,8 +106,8 @@ fn effect_of_chain(family: Family, chain: &str, effects: &[Effect]) -> Effect {
         chain.split_once('-').is_some_and(|(ufw, rest)| matches!(ufw, "ufw" | "ufw6") && UFW_DEFAULT.contains(&rest));
     match effects.iter().find(|effect| effect.refuses_all(family) || !effect.may_be_default()) {
         Some(effect) if effect.refuses_all(family) => Effect::RefuseAll,
-        // The target chain only logs, or rejects all packets of one protocol. Such rules typically lead up to a final
-        // `drop`. Classify the jump as `Log`, so that cnm's accept rules can go before it.
+        // Each rule in the target chain either logs, or rejects one protocol. Such rules typically precede a final
+        // `drop`. Return `Log`, so that cnm's accept rules can go before the jump.
         None if !effects.is_empty() => Effect::Log,
         _ if is_ufw_default => Effect::Log,
         _ => Effect::Other,

@@ -1,11 +1,13 @@
 //! Creates, compares and deletes the rules that let a container subnet's packets through the iptables chain `FORWARD`
 //! ([`ForwardAccept`]), in both `iptables-nft` and `iptables-legacy`.
 //!
-//! Packets from a subnet and their responses are accepted at the beginning of `FORWARD`, as by the reference plugin.
-//! The module `iptables_inbound` creates the rules for new connections to the subnet.
+//! If a subnet has `precedes_host_rules`, its outgoing packets and their responses are accepted at the beginning of
+//! `FORWARD`, as by the reference plugin. These rules are in a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps.
 //!
-//! Each subnet has a chain `CNM-<hash>`, to which `CNI-FORWARD` jumps. The exception is a subnet whose packets must
-//! pass the host's own rules first (`precedes_host_rules` is false): `iptables_inbound` creates all its rules.
+//! The module `iptables_inbound` creates the rules that come after the host's own rules:
+//!
+//! - The rules for new connections to a subnet.
+//! - All rules of a subnet without `precedes_host_rules`.
 
 use model::{Family, KernelError};
 
@@ -93,7 +95,6 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
 /// `FORWARD` may drop packets.
 pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    // `with_settings` fills in `acceptPublishedPorts`. The legacy variant needs no netlink socket (`None`).
     for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
@@ -186,8 +187,10 @@ pub(crate) enum SubnetState {
     Known,
 }
 
-/// Creates the missing accept rules in `iptables-legacy`, if its chain `FORWARD` may drop packets. If the legacy
-/// variant is the host's default `iptables`, a new subnet always gets the rules.
+/// Creates the missing accept rules in `iptables-legacy` in either of two cases:
+///
+/// - The legacy chain `FORWARD` may drop packets.
+/// - The subnet is new, and `iptables-legacy` is the host's default `iptables`.
 pub(crate) fn create_in_legacy(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
@@ -208,7 +211,8 @@ pub(crate) fn create_in_legacy(
     })
 }
 
-/// Plans to create the missing accept rules. Plans to delete the rules instead if `forbiddenTables` lists the table.
+/// If `forbiddenTables` lists the table `filter`, plans to delete the subnets' accept rules. Otherwise plans to create
+/// the missing ones.
 fn create_missing(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],

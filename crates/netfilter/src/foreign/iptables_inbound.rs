@@ -167,8 +167,8 @@ impl Forward {
             None => is_ufw_active(tables, accept.family())?,
         };
         Ok(match accept.accepts_published {
-            // cnm 0.3.0 has left a second chain for this subnet, which opens the published ports unless ufw restricts
-            // them to certain sources. Leave the current chain empty: it would open the restricted ports to everyone.
+            // A chain from cnm 0.3.0 already opens this subnet's ports, except those that ufw allows only from certain
+            // clients. Leave the new chain empty, because its rules would open all published ports to everyone.
             Some(true) if has_ufw && has_old_allow_list(tables, accept)? => false,
             Some(setting) => setting,
             // If `acceptPublishedPorts` is unset and ufw is active, cnm opens no ports.

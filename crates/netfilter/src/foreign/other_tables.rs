@@ -58,8 +58,8 @@ impl ForwardChain {
 
     /// Whether cnm must keep its rules out of the chain's table.
     ///
-    /// `allowedTables` and `forbiddenTables` decide first; an unlisted table is left alone if it looks like a VPN's
-    /// kill switch. Always false for iptables and firewalld.
+    /// False for the tables of iptables and firewalld. For other tables, `allowedTables` and `forbiddenTables` decide.
+    /// A table in neither list is left alone if it looks like a VPN's kill switch.
     pub(crate) fn is_untouched(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
         if !self.takes_rules() {
             return Ok(false);
@@ -193,8 +193,10 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
     Ok(steps)
 }
 
-/// Returns the rules that accept packets from the subnet, responses to it, and, unless `acceptPublishedPorts` is false,
-/// new connections to it. `ct status dnat` stands for connections to published ports.
+/// Returns the rules that accept a subnet's outgoing packets and their responses. With `acceptPublishedPorts`, they
+/// also accept new connections to the subnet.
+///
+/// `ct status dnat` matches connections to published ports.
 fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
     let (mut from, mut to) = match &accept.device {

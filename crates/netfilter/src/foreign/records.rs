@@ -82,8 +82,8 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
 /// Returns a copy of `accepts` with `acceptPublishedPorts` filled in where it is unset: from the network, or else from
 /// the host's settings.
 ///
-/// The key belongs to the `firewall` plugin, whose configuration a driver like `bridge` does not see. So the network's
-/// value is read from the kernel, where `firewall` has stored it in a chain name.
+/// `acceptPublishedPorts` is an option of the plugin `firewall`, so a driver like `bridge` does not see it. The
+/// network's value is therefore read from the kernel, where `firewall` has stored it in a chain name.
 pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<ForwardAccept>, KernelError> {
     let replies = nft.ask(&setting_requests(accepts))?.replies;
     with_settings_from_replies(nft, accepts, &mut replies.iter())

@@ -91,8 +91,8 @@ impl HostFirewall {
         let (zone, is_demanded) = zone(intents);
         let handle = match table.and_then(Reply::table) {
             Some(handle) => handle,
-            // The configuration selects firewalld, so use it although it has no nftables table: firewalld may run with
-            // its own iptables backend.
+            // firewalld has no nftables table if it runs with its iptables backend. So if the network's configuration
+            // demands firewalld, continue without a table.
             None if is_demanded => 0,
             None => return,
         };
@@ -107,8 +107,8 @@ impl HostFirewall {
     /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone, unless cnm has already
     /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // Usually, firewalld is not called for a subnet or interface that cnm has recorded as added. `has_left_zone`
-        // means that a check has found one missing from its zone, so the records cannot be trusted.
+        // `has_left_zone` means that a check has found a subnet or interface missing from its firewalld zone. In that
+        // case, call firewalld even for the subnets and interfaces that cnm has recorded as added.
         let has_left_zone = self.has_left_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
@@ -194,9 +194,9 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         is_needed = members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
-        // Delete the outdated records of this subnet or interface from the set `firewalld_subnets`:
-        // - An element with the key of `new` that `nft -f` has restored. ADD trusts only elements that cnm has written.
-        // - Elements that schedule its removal from a firewalld zone, if a network still needs it.
+        // Delete the outdated records of `member` (a subnet or interface) from the set `firewalld_subnets`:
+        // - If `nft -f` has restored a copy of `new`, delete the copy. ADD trusts only elements that cnm has written.
+        // - If a network still needs `member`, delete the elements that schedule its removal from a firewalld zone.
         let is_restored = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_restored(other));
         elements.retain(|other| is_restored(other) || is_needed && Leaving::parse(other).is_some());

@@ -150,7 +150,8 @@ impl FamilyForwarding<'_> {
 
     fn install(&self, tables: &mut Tables<'_>, owner: &Owner) -> Result<Vec<Change>, KernelError> {
         let mut rules = tables.missing(self.reference_rules())?;
-        // A record also names the bridge, so that DEL can tell which `ingressPolicy` rules are still needed.
+        // Each address gets a rule (`record`) in `CNM-FORWARD`. Name the bridge in this rule, so that DEL can tell
+        // which bridges still need their `ingressPolicy` rules.
         let bridge = self.bridge().map(|bridge| format!("-o {} ", quote(bridge))).unwrap_or_default();
         let comment = comment(&owner.comment());
         let mut has_record = false;
@@ -312,8 +313,8 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 
 /// Returns the iptables variants (nft, legacy) that may hold forwarding rules to delete.
 ///
-/// `known` describes the attachments to delete. The reference plugin's rules can be found only by address, so they are
-/// ignored in an address family for which `known` has no address.
+/// `known` has the addresses of the attachments to delete. The reference plugin's rules can be found only by these
+/// addresses.
 pub(crate) fn find(
     nft: Option<&mut Nft>,
     replies: &[Reply],

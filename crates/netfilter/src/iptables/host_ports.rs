@@ -91,7 +91,7 @@ impl<'a> Planner<'a> {
                 RequiredRule::first(RAW, "PREROUTING", &format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP"))
             }));
         }
-        // With `externalSetMarkChain` instead of a bit, another program's rules mark and masquerade the packets.
+        // If `externalSetMarkChain` is configured, skip these rules: another program marks and masquerades the packets.
         if let SetMark::Bit(bit) = mark
             && *masquerade != Hairpin::Off
         {
@@ -139,9 +139,9 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // If the container has no default route in this network, always add the `loopback` rule, because its comment
-        // records that fact. A later ADD of another network reads the comment to decide which network serves outside
-        // clients.
+        // If this network gives the container no default route, record that by adding the `loopback` rule, whose
+        // comment is then `NO_DEFAULT_ROUTE`. When the container joins another network, ADD reads the comment to decide
+        // which network serves outside clients.
         if !self.publication.has_default_route {
             rules.extend(loopback);
         }
@@ -214,10 +214,10 @@ impl<'a> Planner<'a> {
 
         let mut rules = tables.missing(self.shared_rules())?;
         rules.extend(self.container_rules());
-        // If a container publishes a port on several networks, outside clients arrive through the network whose jump is
-        // first in `CNI-HOSTPORT-DNAT`. Responses leave by the container's default route. So put this network's jump
-        // first if no other network provides a default route, but this one does. Never do so if another container has
-        // the port (`is_taken`): that container would lose its clients.
+        // Outside clients should reach the container through the network with its default route, because the responses
+        // leave that way. The first matching jump in `CNI-HOSTPORT-DNAT` wins. So put this network's jump first if:
+        // - the container publishes the port on several networks, of which only this one has a default route, and
+        // - no other container has the port (`is_taken`). Such a container would lose its clients.
         let first = has_default_route
             && !other_networks.is_taken
             && !other_networks.redirections.is_empty()
@@ -225,9 +225,8 @@ impl<'a> Planner<'a> {
         let place = if first { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
         if first {
-            // The new first jump in `CNI-HOSTPORT-DNAT` matches all clients. Move the `-i <interface>` jumps of the
-            // container's other networks above it, so that their clients still reach the container in their own
-            // network.
+            // Move the `-i <interface>` jumps of the container's other networks back to the top of `CNI-HOSTPORT-DNAT`.
+            // Otherwise the new jump, which matches all clients, would also capture the clients in those networks.
             let from_device = other_networks.from_devices.into_iter();
             changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
             let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
@@ -235,9 +234,9 @@ impl<'a> Planner<'a> {
         }
 
         // If the container publishes the port on several networks, each client must reach the container's address in
-        // the client's own network. So add jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT`. A network
-        // without a default route gets them in advance, because a network that is connected later may take precedence.
-        // Omit these jumps if another container has the port (`is_taken`): they would precede that container's jump.
+        // the client's own network. Jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT` ensure that.
+        // - If this network has no default route, add the jumps in advance: a later network's jump may be put first.
+        // - If another container has the port (`is_taken`), add no jumps: they would take that container's clients.
         let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
@@ -455,9 +454,8 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
         let rules = tables.rules(NAT, &chain_of(&owner), &|_| true)?;
-        // Only cnm creates the RETURN rule for loopback addresses, so this rule distinguishes cnm's chains from the
-        // reference plugin's chains. Only cnm's chains are `is_traceable`: cnm may delete such a chain as stale as soon
-        // as the container has no link on the host.
+        // Recognise cnm's chains by their RETURN rule, which the reference plugin does not create. Setting
+        // `is_traceable` allows cnm to delete the chain as stale once the container has no link on the host.
         let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
         let target = rules.iter().find_map(|listed| redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {

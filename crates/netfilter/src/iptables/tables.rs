@@ -112,8 +112,8 @@ impl<'a> Tables<'a> {
         }
     }
 
-    /// Whether packets may be dropped in a base chain: it has rules, or its policy is to drop. Always true for
-    /// `Tables::Netlink`; only the code for `iptables-legacy` needs the answer.
+    /// Returns false if `iptables-save` shows that a base chain has neither rules nor the policy `DROP`.
+    /// `Tables::Netlink` always returns true, because only `iptables-legacy` needs the answer.
     pub(crate) fn may_drop(&self, table: &str, name: &str) -> bool {
         let Self::Saved { chains, rules } = self else { return true };
         chains.iter().any(|chain| (chain.table, chain.name, chain.policy) == (table, name, "DROP"))
@@ -354,8 +354,8 @@ pub(crate) fn find_programs(
         chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
     });
     let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
-    // The two replies say whether `iptables-nft` has the object for IPv4 and for IPv6. `with_rules` adds
-    // `iptables-legacy` if that variant has the table.
+    // The two replies say whether `iptables-nft` has the wanted table or chain, for IPv4 and for IPv6. `with_rules`
+    // adds `iptables-legacy` if that variant has the table.
     Ok(with_rules([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
 }
 

@@ -13,8 +13,8 @@ use crate::wire::{Element, Nft, Step};
 
 /// Finds an element whose range overlaps the range of `wanted`, in the kernel or among the additions in `steps`.
 ///
-/// The kernel does not reject a range that contains another range. The order of their creation would then decide which
-/// range a packet matches.
+/// cnm must check this itself, because the kernel accepts a range that contains another range. Which of the two a
+/// packet matches would depend on the order of their creation.
 pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> Result<Option<Element>, KernelError> {
     if wanted.end.is_none() {
         return Ok(None);

@@ -233,8 +233,8 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
     ///
-    /// Normally one element stands for a whole network, and cnm's main plugin, like `bridge`, deletes it with the last
-    /// endpoint. Another project's main plugin would not, so each of its endpoints gets an element instead.
+    /// This is for networks whose main plugin, like `bridge`, comes from another project. Such a plugin would never
+    /// delete an element for the whole network, as cnm's main plugins do when the last endpoint leaves.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
         self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }

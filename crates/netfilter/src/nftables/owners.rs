@@ -4,14 +4,12 @@
 //! has one element for each pair of an owner and a chain. The element's comment names the owner, and its verdict names
 //! the chain. A chain is deleted together with its last owner.
 //!
-//! Some hosts save their ruleset, and restore it at boot with `nft -f`. That brings back old chains, for example the
-//! chain for `"internal": true` after this option was removed from the network. This module calls restored elements
-//! "loaded". To recognise them, cnm writes its elements with private user data, the
-//! [writer mark](Element::has_writer_mark), which nft(8) does not save. Elements from versions before 0.3.0 lack the
-//! mark, too.
+//! Some hosts load a saved ruleset at boot with `nft -f`. This can bring back stale chains, such as the chain for
+//! `"internal": true` after the option was removed. Such a chain contradicts the plugin's current requests to the
+//! firewall (its *intents*).
 //!
-//! An intent is a plugin's request to the firewall, such as "masquerade this subnet". The intents reflect the current
-//! configuration, so a chain that contradicts them is stale.
+//! Since 0.3.0, cnm adds private user data to its elements: the [writer mark](Element::has_writer_mark). nft(8) does
+//! not save the mark, so cnm can recognise a loaded element.
 
 use std::ptr;
 
@@ -47,8 +45,8 @@ fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }
 
-/// Whether an element of `chain_users` was restored from a saved ruleset (`nft -f`), or written by a version before
-/// 0.3.0. In both cases, it lacks the private user data that cnm writes.
+/// Whether `nft -f` seems to have loaded an element of `chain_users` from a saved ruleset. Elements from versions
+/// before 0.3.0 also count as loaded, because they lack the writer mark, too.
 pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
     chain_owner.set.name == CHAIN_OWNERS.name && !chain_owner.has_writer_mark
 }
@@ -73,16 +71,17 @@ pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Inte
     owners
 }
 
-/// Whether a chain that the running plugin does not need is left from the network's earlier configuration.
+/// Whether the chain in `chain_owner` is left from the network's earlier configuration.
 ///
-/// `chain_owner` is the map element that names the chain, and `intent` describes rules that the plugin does need.
-/// Another plugin or subnet of the network may still use the chain. So the chain is stale only if it implements one of
-/// the running plugin's own options:
+/// The caller has checked that the running plugin does not need the chain. `intent` is one of the plugin's current
+/// requests.
 ///
-/// - For `firewall`: `acceptPublishedPorts` and `ingressPolicy`.
-/// - For a main plugin, such as `bridge`: masquerading, isolation and the gateway mode.
+/// Another plugin or subnet of the network may still use the chain. So a plugin judges only the chains for its own
+/// options:
 ///
-/// Except for `acceptPublishedPorts`, the chain must also have been restored from a saved ruleset (`nft -f`).
+/// - `firewall` judges the chains for `acceptPublishedPorts`.
+/// - If the chain was loaded from a saved ruleset (`nft -f`), `firewall` also judges `ingressPolicy`. A main plugin,
+///   such as `bridge`, then judges masquerading, isolation and the gateway mode.
 fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     let Some(chain) = &chain_of(chain_owner) else { return false };
     let overlaps = |address: &IpNet| chain.subnet.is_some_and(|net| net.contains(address) || address.contains(&net));
@@ -101,7 +100,7 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
         }
         _ if !is_loaded(chain_owner) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
-            // Accepting all inbound connections, not only connections to published ports, is part of a gateway mode.
+            // `InboundConnections::All` comes from a gateway mode, so such a chain belongs to the main plugin.
             let is_subnet_option = masquerade::is_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }

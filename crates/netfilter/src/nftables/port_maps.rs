@@ -165,16 +165,16 @@ fn redirect(family: Family) -> Vec<Rule> {
         Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
     };
     let mut rules = lookups.map(rule).to_vec();
-    // Loopback addresses like 127.0.0.53 are exempt from DNAT, unless a port names one as its hostIP. So insert the
-    // exemption after the look-ups for ports with a hostIP.
+    // `keep_loopback` exempts addresses like 127.0.0.53 from DNAT. Insert it after the look-ups for ports with a
+    // hostIP, so that a port can still be published explicitly at such an address.
     rules.insert(3, keep_loopback(family));
     rules
 }
 
-/// Returns the rule that skips the DNAT of published ports for all loopback addresses except 127.0.0.1.
+/// Returns the rule that exempts loopback addresses from the DNAT of published ports:
 ///
-/// A host service like the resolver at 127.0.0.53 then stays reachable. `::1` gets no DNAT either, because the kernel
-/// cannot forward its packets.
+/// - IPv4: all except 127.0.0.1, so that a host service like the resolver at 127.0.0.53 stays reachable.
+/// - IPv6: `::1`, because the kernel cannot forward packets with that address.
 pub(super) fn keep_loopback(family: Family) -> Rule {
     let rule = if family.is_v6() {
         Rule::default().daddr(IpAddr::from(Ipv6Addr::LOCALHOST).into())
@@ -222,10 +222,10 @@ const LO: u32 = 1;
 
 /// Makes `rule`, which matches a loopback address, drop the packets that did not arrive on `lo`.
 ///
-/// The kernel drops such packets itself, but it checks them only after DNAT, and not at all with `route_localnet`.
+/// The kernel's own check is not enough: it runs only after DNAT, and `route_localnet` switches it off.
 ///
-/// cnm drops them in several chains, such as a NAT chain, which sees only a connection's first packet. A single filter
-/// chain in the prerouting hook would be simpler, but would cost each forwarded packet 2 % more CPU time.
+/// Several chains have such a rule. A single filter chain in the prerouting hook would be simpler, but would cost each
+/// forwarded packet 2 % more CPU time. A NAT chain, in contrast, sees only a connection's first packet.
 fn drop_forged(rule: Rule) -> Rule {
     rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }

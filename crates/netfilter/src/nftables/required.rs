@@ -82,8 +82,9 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
 pub(crate) struct Required {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
-    /// The set elements to create. Some say in the map `chain_users` which network or endpoint uses a chain. The
-    /// others serve a single endpoint, for example for `macspoofchk`.
+    /// The set elements to create:
+    /// - Elements of the map `chain_users`, which records the networks and endpoints that use each chain.
+    /// - Elements for a single endpoint, for example for `macspoofchk`.
     pub(crate) elements: Vec<Element>,
 }
 
@@ -149,8 +150,8 @@ impl Required {
         }
     }
 
-    /// Removes the chain that drops router advertisements from `self`, for a kernel that lacks the chain's
-    /// nftables family, `bridge`. Returns whether `self` had the chain.
+    /// Stops requiring the chain that drops router advertisements, and returns whether the chain was required. Call
+    /// this if the kernel lacks the nftables family `bridge`.
     pub(crate) fn remove_router_advertisements(&mut self) -> bool {
         let count = self.bases.len();
         self.bases.retain(|base| !ptr::eq(*base, &router_advertisements::BASE));
@@ -191,7 +192,7 @@ impl Required {
         required
     }
 
-    /// Requires a shared chain, and the element of `chain_users` that records that the endpoint's network needs it.
+    /// Requires `chain`, and lists the endpoint's network as a user of the chain in the map `chain_users`.
     fn share(&mut self, owner: &Owner, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
@@ -206,7 +207,8 @@ impl Required {
 
     /// Adds the chains that control which connections from outside may reach a subnet (Docker's "gateway mode").
     ///
-    /// One chain filters these connections. The other chain is the record of the subnet's accept rules.
+    /// The chain from `gateway_mode` filters these connections. The chain from `records` is empty: its name says which
+    /// accept rules the subnet needs in other programs' firewalls.
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };

@@ -1,10 +1,12 @@
 //! Creates, compares and deletes the chains and set elements in cnm's nftables tables.
 //!
-//! `Required` lists the objects that a plugin needs. A *base* is the fixed sets and chains of one feature, such as
-//! masquerading. A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and
-//! endpoints that need it; the map `CHAIN_OWNERS` (`chain_users` in the kernel) has one element for each owner of each
-//! chain. A *tag* is the pair of hashes that identifies an owner in an element's comment. *Accept rules* are cnm's
-//! rules in other programs' firewalls.
+//! - `Required` lists the objects that a plugin needs.
+//! - A *base* is the fixed sets and chains of one feature, such as masquerading.
+//! - A *shared chain* has the rules for one interface or subnet.
+//! - A chain's *owners* are the networks and endpoints that need it. The map `CHAIN_OWNERS` (`chain_users` in the
+//!   kernel) lists them.
+//! - A *tag* is the pair of hashes that identifies an owner in an element's comment.
+//! - *Accept rules* are cnm's rules in other programs' firewalls.
 //!
 //! Every change is one transaction, and a *step* is one of its netlink messages. A transaction is planned from a
 //! snapshot and normally carries the snapshot's generation id, so the kernel refuses it if another program has changed
@@ -161,8 +163,8 @@ pub(crate) struct Installed {
     pub(crate) has_new_chains: bool,
     /// Whether a network or endpoint was newly registered in `CHAIN_OWNERS` as an owner of a shared chain.
     pub(crate) has_new_owners: bool,
-    /// Whether the network's or endpoint's element in the map `CHAIN_OWNERS` was [restored by
-    /// `nft -f`](owners::is_loaded) instead of written by cnm.
+    /// Whether a required element of the map `CHAIN_OWNERS` seems to come from a saved ruleset that
+    /// [`nft -f` has loaded](owners::is_loaded).
     pub(crate) had_loaded_owners: bool,
 }
 
@@ -186,8 +188,8 @@ pub(crate) fn install(
             installed.has_new_owners |= existing.is_none();
             installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // Only the subnets in `new` get their accept rules in other programs' firewalls checked below. If `nft -f` has
-        // restored a saved ruleset, any subnet may have lost these rules, so check all required subnets.
+        // After `nft -f` has loaded a saved ruleset, cnm's accept rules in other programs' firewalls may be missing.
+        // Treat all chains as new, so that `other_tables::correct` checks the accept rules of all required subnets.
         if installed.had_loaded_owners {
             new.clone_from(&required.chains);
         }
@@ -225,8 +227,8 @@ pub(crate) fn find_conflicts(
             Err(error) => return Err(error),
         };
 
-        // Report one conflict for each network or endpoint that uses the chain to which the existing element jumps. The
-        // caller can then ignore the networks and endpoints that do not exist any more.
+        // The existing element jumps to a chain. Report one conflict for each network or endpoint that uses this chain,
+        // so that the caller can ignore deleted networks and endpoints.
         let mut chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
         chain_owners.retain(|chain_owner| chain_owner.target() == existing.target());
         let contradicting = owners::find_contradicting(&chain_owners, owner, intents);
@@ -266,17 +268,17 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep a correct element, unless it lacks the private mark that cnm writes (`is_loaded`), as after `nft -f`.
-        // COMPAT(0.1.0-beta): the element's comment must match, too. That release creates fewer rules, so the upgrade
-        // flags that release's networks in the comment. ADD creates the missing rules, and must remove the flag.
+        // Keep the element if it is correct and was not restored by `nft -f` (`is_loaded`).
+        // COMPAT(0.1.0-beta): compare the comments, too. After an upgrade from that release, a flag in the comment says
+        // that the network lacks some rules. ADD creates these rules, and must remove the flag.
         Some(existing)
             if (&existing.verdict, &existing.comment) == (&wanted.verdict, &wanted.comment)
                 && !owners::is_loaded(&existing) =>
         {
             Ok(Vec::new())
         }
-        // The elements without a comment are those that send an interface's or subnet's packets to a chain. Here, the
-        // packets already go to a different chain. Do not replace the element: another network may need it.
+        // An element without a comment sends an interface's or subnet's packets to a chain. `existing` sends them to a
+        // different chain than `wanted`. Do not replace `existing`, because another network may need it.
         Some(existing) if wanted.comment.is_empty() => Err(chain_conflict(nft, &wanted, &existing)?),
         Some(_) => Ok(vec![Step::DeleteElement(wanted.clone()), Step::AddElement(wanted)]),
     }
@@ -321,9 +323,9 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     let tag = owner.tag();
     let is_own = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
-        // Look up the elements that the current configuration would create. ADD may have created other elements, for
-        // example for another MAC address. To detect that, also look up the element whose key is only the veth's name.
-        // If just some of these elements exist, search the whole sets below.
+        // Try to find the elements by key. This misses an element if ADD has used another MAC address, for example. So
+        // also look up `port`, whose key is only the veth's name. If the look-ups find only some of the elements,
+        // `delete_elements` searches the whole sets.
         let port = port_element(owner, &owner.host_link());
         let elements = endpoint_elements(owner, intents);
         let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
@@ -442,8 +444,11 @@ fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -
     names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
-/// Returns the steps that remove `owners` from `CHAIN_OWNERS`, and delete `chains`, which have no owner left. Their
-/// accept rules and the set elements that lead to them are deleted, too.
+/// Returns the steps that delete:
+///
+/// - `owners` from the map `CHAIN_OWNERS`
+/// - the unused `chains`, and the map elements that jump to them
+/// - the corresponding accept rules in other programs' firewalls
 fn plan_deletion(
     nft: &mut Nft,
     owners: Vec<Element>,

@@ -116,8 +116,8 @@ impl RequiredOverlay {
 
 /// Returns the comment for the `vxlan_overlays` element of an overlay whose hosts come from a control plane.
 ///
-/// The comment normally has a hash of the allowed senders. ADD does not know these hosts, so it hashes the control
-/// plane's name instead.
+/// ADD does not know such an overlay's hosts. So the comment has a hash of the control plane's name instead of the
+/// usual hash of the hosts.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
     OwnerTag::shared_comment_with_hash(network, mark_of(control_plane))
 }

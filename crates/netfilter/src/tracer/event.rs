@@ -103,11 +103,11 @@ pub enum Action {
     Continue,
 }
 
-/// Parses a trace event. Returns `None` for packets that another process traces.
+/// Parses a trace event. Returns it with the index of the `Pattern` that has selected the packet for tracing. Returns
+/// `None` for packets that another process traces.
 ///
-/// The tracer has a list of `Pattern`s, which describe the packets to trace. The returned number is the index of the
-/// pattern that matches the packet. Only events from the tracer's own chains contain that index. So `pattern_by_id`
-/// stores it under the packet's trace id, which the events from other chains have, too.
+/// Every event has the packet's trace id, but only events from `own_table` have the pattern's index. So `pattern_by_id`
+/// remembers the index for each trace id.
 pub(super) fn parse(
     message: &Message<'_>,
     own_table: &str,

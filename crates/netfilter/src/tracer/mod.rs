@@ -1,8 +1,8 @@
 //! Follows selected packets through the firewalls of one network namespace, with the kernel's `nftrace`. `cnm trace`
 //! uses this to show where a packet is dropped.
 //!
-//! A [`Tracer`] has two base chains in each hook, one before and one after the chains of all other programs. They are
-//! called checkpoints. A checkpoint switches tracing on for a packet, and reports its headers. Comparing the reports of
+//! A [`Tracer`] has two *checkpoints* in each hook: one base chain before all other programs' chains, and one after
+//! them. A checkpoint switches tracing on for a packet, and reports the packet's headers. Comparing the reports of
 //! consecutive checkpoints reveals what the kernel does not trace: address translation, routing, and drops in the
 //! legacy iptables.
 

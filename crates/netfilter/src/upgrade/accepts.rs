@@ -2,7 +2,8 @@
 //! programs' firewalls.
 //!
 //! The old rules open published ports at the top of a forward chain, where they override the host's explicit rules,
-//! such as bans. This module moves them after the explicit rules. It runs just before the upgrade of `table inet cnm`.
+//! such as bans. This module moves the accept rules after the host's rules. The move happens just before the upgrade of
+//! `table inet cnm`.
 //!
 //! The rules of a subnet are replaced in one transaction, so no packet that is allowed gets lost.
 

@@ -11,8 +11,8 @@ use crate::foreign::records::parse_comment;
 use crate::iptables::rule::Target;
 use crate::iptables::tables::{FILTER, Tables};
 
-/// Whether a subnet still has an iptables chain from cnm 0.3.0 that opens its published ports, but skips the ports that
-/// ufw allows only from certain clients.
+/// Whether a subnet's iptables chain from cnm 0.3.0 still exists and skips some published ports. That release skips a
+/// port if ufw allows it only from certain clients.
 ///
 /// The caller must then not add the current version's chain, which would open the skipped ports to everyone.
 pub(crate) fn has_old_allow_list(tables: &mut Tables<'_>, accept: &ForwardAccept) -> Result<bool, KernelError> {

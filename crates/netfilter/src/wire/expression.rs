@@ -128,7 +128,7 @@ pub(crate) enum Expression {
     /// Looks up the first register in a set. A verdict map applies its verdict; a data map loads its value into the
     /// first register.
     Lookup(&'static Set),
-    /// Looks up a key in a data map. The key begins in the given register, and the map's value overwrites it there.
+    /// Replaces a key with its value from a data map. The `u32` is the register in which the key begins.
     Map(&'static Set, u32),
     /// Ends the rule if a set has the key in the first register: `!= @<set>`.
     NotIn(&'static Set),

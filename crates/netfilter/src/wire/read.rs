@@ -169,8 +169,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
 /// `meta nfproto` to `reject with icmp type …` in an `inet` table, and `meta l4proto` to `reject with tcp reset`.
 fn find_partial_rejection(rule: Attributes<'_>) -> Option<Effect> {
     const TCP_RESET: u32 = 1;
-    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. nft(8) adds no `meta nfproto` to
-    /// a plain `reject`. So with these codes, the match counts as the administrator's condition, not as implicit.
+    /// The ICMP and ICMPv6 codes for `port-unreachable`, which a plain `reject` sends. If such a rule has a
+    /// `meta nfproto` match, the administrator wrote it: nft(8) adds none to a plain `reject`.
     const PLAIN_CODES: [[u8; 1]; 2] = [[3], [4]];
     let Some((b"meta\0", meta)) = expressions(rule).next() else { return None };
     let Some((b"reject\0", reject)) = expressions(rule).last() else { return None };

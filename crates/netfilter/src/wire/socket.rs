@@ -31,10 +31,11 @@ const MAX_REQUESTS: usize = 32;
 
 /// How often [`Nft::transact`] plans again because another program has changed something.
 const TRIES: usize = 60;
-/// How many attempts of a transaction ask the kernel to refuse it if the ruleset has changed since cnm read it.
+/// How many attempts of a transaction carry the ruleset's generation id. The kernel refuses such an attempt with
+/// `ERESTART` if the ruleset has changed since cnm read it.
 ///
-/// On a busy host, this check of the ruleset's generation may never pass, so later attempts omit it. A conflicting
-/// change then causes an error like `EEXIST`, which is slower than `ERESTART`: it takes an RCU grace period.
+/// On a busy host, all these attempts may fail, so later attempts omit the id. A conflicting change then causes an
+/// error like `EEXIST`. Such an error is slower than `ERESTART`, because it takes an RCU grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
 const RACES: usize = 3;
@@ -110,7 +111,8 @@ impl Nft {
         };
         let results = self.socket.exchange(&batch, read).map_err(|error| KernelError::io("ask nf_tables", &error))?;
 
-        // Result 0 is for the generation. In the other results, ENOENT and ERANGE leave the reply at `Reply::Absent`.
+        // Result 0 answers the query for the ruleset's generation. The other results answer `requests`; for them,
+        // ENOENT and ERANGE only mean that the object is absent.
         for (index, result) in results.into_iter().enumerate() {
             match result {
                 Ok(()) => {}
@@ -147,8 +149,8 @@ impl Nft {
                 Ok(()) => return Ok(()),
                 Err(error) if error.errno == ERESTART => last = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
-                // Give up: the error persists over several retries, so a concurrent change is not the cause. The late
-                // attempts go on, because without the generation every conflicting change causes such an error.
+                // In the first `TRIES_WITH_GENERATION` attempts, a concurrent change normally causes `ERESTART`. If a
+                // different error keeps occurring in these attempts, it has another cause, so give up.
                 Err(error) if races == RACES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;

@@ -112,9 +112,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// Gives each subnet without a `hostPrefix` the default value. `hostPrefix` is the prefix length of the host subnets.
-///
-/// Does nothing for a network from a hand-written file, or from a version before 0.3.0.
+/// If the network comes from `network create` with cnm 0.3.0 or later, fills in the default for each missing
+/// `hostPrefix` (the prefix length of one host's part of a subnet).
 fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;

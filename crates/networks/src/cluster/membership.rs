@@ -35,10 +35,10 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two status requests. cnm must poll, because the agent sends no events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// `cnm cluster leave` assumes that a host has received the leave message if its last heartbeat is younger than this.
+/// If another host has been silent for less than this time, `cnm cluster leave` assumes that the host has received the
+/// leave message.
 ///
-/// The agent gossips the leave message for 1.5 seconds. Such a recent heartbeat shows that the two hosts were in
-/// contact during that time.
+/// The limit is below the 1.5 seconds for which the agent gossips the message, so the hosts were in contact meanwhile.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const TOKEN_SEEDS: usize = 3;
@@ -184,8 +184,8 @@ fn is_unanswered_join(current_token: &Token) -> Result<bool, Error> {
     }
 
     let Some(seeds) = agent_files::seeds_if_unedited(current_token) else { return Ok(false) };
-    // COMPAT(0.2.0): that version's `cnm cluster init` does not name itself in a comment in the file, so the file looks
-    // as if `join` had written it. Tell the two apart by `seeds`: only `join` lists another host there.
+    // COMPAT(0.2.0): that version's `cnm cluster init` omits the comment that distinguishes its configuration file from
+    // a file of `join`. So also check `seeds`, where only `join` lists another host.
     Ok(!are_own_addresses(&seeds)?)
 }
 

@@ -31,8 +31,9 @@ pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool,
 
 /// Calls STATUS of a network's plugins, and returns whether all of them were called.
 ///
-/// STATUS exists since CNI 1.1.0, so it is optional for a network with a lower `cniVersion`. There, a plugin is called
-/// only if the user is root, and if `request_of_1_1_0` can raise the request's version for that plugin.
+/// STATUS exists since CNI 1.1.0. If the network has a lower `cniVersion`, a plugin is skipped in two cases:
+/// - The user is not root.
+/// - `request_of_1_1_0` cannot build a 1.1.0 request for the plugin.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready. With `cniVersion` 1.1.0 or later, also if the user is not root.
@@ -58,11 +59,11 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     Ok(all_called)
 }
 
-/// Builds a plugin's request for GC or STATUS.
+/// Builds a plugin's request for GC or STATUS, which exist only since CNI 1.1.0.
 ///
-/// These commands exist only since CNI 1.1.0, so a lower `cniVersion` is raised to 1.1.0 for cnm's plugins. Returns
-/// `None` if the version is lower and cannot be raised: the plugin is another project's, or its IPAM plugin does not
-/// support 1.1.0.
+/// If the network has a lower `cniVersion`, the result depends on the plugin:
+/// - If the plugin is cnm's, and its IPAM plugin (if any) supports 1.1.0, the request gets the version 1.1.0.
+/// - Otherwise the result is `None`.
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.
@@ -74,7 +75,7 @@ pub(crate) fn request_of_1_1_0(
     let mut request = plugin.request(network);
     let is_own = runtime.is_own_plugin(&plugin.name);
     if is_own {
-        // With this key, the plugin passes GC or STATUS on to its IPAM plugin only if that is one of cnm's, too.
+        // This key keeps the plugin from passing GC or STATUS on to a third-party IPAM plugin.
         request[OWN_IPAM_ONLY] = true.into();
     }
     let version = network.known_version()?;

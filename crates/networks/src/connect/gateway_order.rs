@@ -54,10 +54,10 @@ impl<'a> GatewayOrder<'a> {
         Ok(links)
     }
 
-    /// Finds a default route that wins over a route with a higher `--gw-priority`, and describes the two routes.
+    /// Returns an error for CHECK if two default routes are in the wrong order for their `--gw-priority`.
     ///
-    /// One of the two must belong to the attachment that is being checked. Interfaces that no CNI network has created,
-    /// such as a VPN in the container, are ignored.
+    /// Compares this attachment's default routes with the routes of the container's other CNI networks. Other routes,
+    /// such as a VPN's, are ignored.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
         let links = self.by_link(&mut kernel)?;

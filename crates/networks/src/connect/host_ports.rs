@@ -60,9 +60,9 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
 
         let used = match host_ip {
             Some(ip) if !ip.is_unspecified() => Some(ip).filter(|ip| is_used(*ip)),
-            // First bind the wildcard address, which fails if a process listens on the port at any address. Only then
-            // test each address at which the port will be published. A listener elsewhere, such as 127.0.0.53, is no
-            // conflict.
+            // Binding the wildcard address fails if a process listens on the port at any address. But a listener at an
+            // address like 127.0.0.53 is no conflict. So if the bind fails, test each address at which the port will be
+            // published.
             _ if [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()].into_iter().any(is_used) => {
                 let is_resolver = |ip: &IpAddr| port == DNS_PORT && resolver.contains(ip);
                 published_addresses()?.into_iter().find(|ip| !is_resolver(ip) && is_used(*ip))

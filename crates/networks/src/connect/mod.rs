@@ -95,8 +95,8 @@ pub fn connect(
     check_addresses(&network, &options.ips, &connector.attachments)?;
     if let Some(mappings) = attachment.capabilities.get("portMappings") {
         let mut held = held_ports::list(runtime, &connector.attachments)?;
-        // Keep only the published ports that can conflict: other containers' ports. Keep none if this network lets
-        // several containers publish one port, as `ingress` does for load balancing.
+        // A port conflicts only if another container holds it, and this network does not let containers share ports (as
+        // `ingress` does).
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
         check_host_ports(mappings, default_host_ip(&network), &held)?;
     }

@@ -19,8 +19,8 @@ const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
     host_ip: Option<IpAddr>,
-    /// One host port for each container port, or a range to choose from for a single container port. `None` means any
-    /// free ports.
+    /// The host ports. `8000-8009:80-89` maps the ports one to one, and `8000-8009:80` takes one free port from the
+    /// range. `None` lets cnm choose free ports.
     host_ports: Option<RangeInclusive<u16>>,
     container_ports: RangeInclusive<u16>,
     protocol: String,
@@ -108,7 +108,7 @@ pub(super) fn add_ports(
         ))
         .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
-            // `check_host_ports` only has to find listening processes here: `taken` has the other containers' ports.
+            // A port is free if no container publishes it (`taken`) and no process listens on it (`check_host_ports`).
             let is_free = |host_port: &u16| {
                 !taken.contains(&u64::from(*host_port))
                     && check_host_ports(&json!([request.mapping(*host_port, port)]), None, &[]).is_ok()

@@ -109,8 +109,8 @@ impl<'a> ResolvedSelector<'a> {
         }
     }
 
-    /// Finds the attachments of this sandbox to the network: by its container id, or by its path if another runtime has
-    /// attached it.
+    /// Finds this sandbox's attachments to the network. They match by container id. If the user has given no id, they
+    /// also match by namespace path, which finds other runtimes' attachments.
     pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
         let is_here = |attachment: &&Attachment| {
             attachment.network == self.network

@@ -31,8 +31,7 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
-/// Checks that no existing network uses the new network's bridge. Sharing a bridge is allowed if the new network has a
-/// VLAN or `mode=unmanaged`.
+/// If the new network has neither a VLAN nor `mode=unmanaged`, checks that no existing network uses the same bridge.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
@@ -128,8 +127,9 @@ pub fn complete_subnets(
     }
 
     let with_subnet = Families::of_subnets(&subnets);
-    // An explicit `--ipv4` or `--ipv6` wins. Otherwise, add a missing IPv4 subnet, except if the user gave an IPv6
-    // subnet without `--ipv6`: that asks for an IPv6-only network. Never add an IPv6 subnet unasked.
+    // The defaults for `--ipv4` and `--ipv6`:
+    // - IPv4 is off if the user gave an IPv6 subnet without `--ipv6`, and on otherwise.
+    // - IPv6 is on if the user gave an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || with_subnet.v6.is_none());
     let wants_v6 = families.v6.unwrap_or(with_subnet.v6.is_some());
     if !wants_v4 && !wants_v6 {

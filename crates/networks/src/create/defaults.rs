@@ -86,17 +86,16 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    /// Adds `defaults` to the user's `options`, and returns the defaults that were added.
+    /// Adds the `defaults` that apply to this network to the user's `options`, and returns the added defaults.
     ///
-    /// A default is skipped if the user has set the same option under any of its names, or if it does not apply to this
-    /// network.
+    /// An option that the user has set, under any of its names, keeps the user's value.
     pub fn add(choices: &Choices, options: &mut OptionValues, mut defaults: OptionValues) -> Self {
         let names_of = |name: &str| options::names_of(choices.driver, name);
         defaults.retain(|name, _| match names_of(name) {
             Some(names) => names.iter().all(|name| !options.contains_key(*name)),
-            // `cnm.toml` has an option that the driver does not support. Keep the option, so that validation reports
-            // it. The exception is a bridge with `mode=unmanaged`: it shares the defaults of ordinary bridges but
-            // supports fewer options, so drop the option silently.
+            // The driver does not support this option from `cnm.toml`. For a bridge with `mode=unmanaged`, drop the
+            // option: such a bridge shares the defaults of ordinary bridges, but supports fewer options. For other
+            // drivers, keep the option, so that validation reports it.
             None => choices.driver != Driver::UnmanagedBridge && !options.contains_key(name),
         });
 

@@ -95,11 +95,11 @@ fn read_pod_addresses() -> BTreeSet<IpAddr> {
     saved.attachments.iter().flat_map(Attachment::ips).collect()
 }
 
-/// Returns the published ports whose packets the host forwards to containers. The `target` of each port is the
-/// container's address and port.
+/// Returns the published ports whose packets the host forwards to containers.
 ///
-/// The list includes ingress ports, which every host of an overlay publishes. If all containers of such a port are on
-/// other hosts, DNAT sends its packets to stand-in addresses in 240.0.0.0/4. That port's `target` is then 240.0.0.0.
+/// - If a local container publishes the port, `target` is the container's address and port.
+/// - If only containers on other hosts publish the port (an overlay's option `ingress`), `target` has the address
+///   240.0.0.0. It stands for 240.0.0.0/4, the range of DNAT targets for remote containers.
 pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirection>, Error> {
     let mut ports = firewall.redirections()?;
     let local: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.port)).collect();
@@ -131,8 +131,8 @@ pub(crate) fn left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
-/// Returns a message that lists these containers' published ports which need a `ufw route allow` rule, with the
-/// commands to run. The message is empty if there is no such port.
+/// Returns a message with the `ufw route allow` commands that open these containers' published ports. The message is
+/// empty if no port needs such a command.
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.

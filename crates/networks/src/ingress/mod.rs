@@ -51,11 +51,11 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
-/// Returns the overlays with `ingress` or `podNetwork`. This host needs their links and rules even without a local
-/// container.
+/// Returns the overlays to set up even without a local container: those that have `ingress` or `podNetwork`, and whose
+/// removal cnm can detect.
 ///
-/// podman does not report the removal of a network, so cnm keeps a copy of each podman overlay's configuration, and
-/// notices when the original is gone. An overlay without a copy is omitted, because its links would stay forever.
+/// podman does not report the removal of a network. cnm can detect the removal only if it has saved a copy of podman's
+/// configuration. Without a copy, the overlay's links would stay forever.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
     let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
@@ -63,11 +63,11 @@ pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     Ok(networks)
 }
 
-/// Creates the missing links and rules of an overlay with `ingress` or `podNetwork`, by connecting an empty sandbox and
-/// disconnecting it again.
+/// Sets up an overlay with `ingress` or `podNetwork` on this host.
 ///
-/// If the overlay has a container on this host, its links and rules exist, so this function only passes its settings to
-/// `overlay-agent`. Does nothing if the network was removed since it was read.
+/// - If the overlay's configuration file is gone, does nothing.
+/// - If the overlay has a local container, only passes any `ingress` settings to `overlay-agent`.
+/// - Otherwise creates the missing links and rules, by connecting an empty sandbox and disconnecting it again.
 ///
 /// # Errors
 /// If the sandbox cannot be connected; it is then deleted. [`Code::TryAgain`] if the network needs IPv6 forwarding
@@ -84,8 +84,8 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
-    // Docker protects the host by setting the policy of `FORWARD` to DROP, but only if forwarding is off when Docker
-    // starts. So leave `net.ipv4.ip_forward` unchanged, and enable IPv4 forwarding for each link instead.
+    // Docker may not have started yet, so enable IPv4 forwarding for each link instead of with `net.ipv4.ip_forward`.
+    // If Docker finds that sysctl on when it starts, it does not set the policy of `FORWARD` to DROP.
     forwarding::check_docker_has_started(network)?;
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
@@ -98,8 +98,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // cnm also has accept rules in other programs' firewall tables, like ufw's. ADD does not check those rules if
-        // cnm's own nftables table is complete, so run a repair to restore them.
+        // Run a repair to restore cnm's accept rules in other programs' firewalls, such as ufw. If cnm's own nftables
+        // table was complete, the ADD above has not checked those firewalls.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })

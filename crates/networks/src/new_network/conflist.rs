@@ -103,8 +103,8 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // `dnsname` forwards no queries upstream in an internal network. Without the key `internal`, it may mistake
-            // a network without a default route for an internal one. So set the key whenever that route may be missing.
+            // If the network may lack a default route, tell `dnsname` whether the network is internal. Otherwise
+            // `dnsname` could mistake it for an internal network, and forward no queries upstream.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -171,10 +171,9 @@ impl NewNetwork {
             set("hairpinMode", json!(true));
             set("isGateway", json!(!self.subnets.is_empty() || ipam.is_some()));
             set("ipMasq", json!(!self.internal && !self.dhcp));
-            // Isolate the network as Docker does: with the gateway mode `nat`, other networks and machines reach only
-            // published ports. The `firewall` plugin's `ingressPolicy` would be too strict, because it also keeps other
-            // networks from reaching published ports. `options.isolated` is true unless the user passes
-            // `-o isolate=false`; it is unrelated to the gateway mode `isolated`.
+            // Unless the user passes `-o isolate=false`, isolate the network as Docker does. With the gateway mode
+            // `nat`, other networks and machines reach only published ports. The `firewall` plugin's `ingressPolicy`
+            // would be too strict: it blocks even the published ports for other networks.
             for (key, family) in [("gatewayModeIPv4", Family::V4), ("gatewayModeIPv6", Family::V6)] {
                 if options.isolated && !self.internal && (self.has_family(family) || ipam.is_some()) {
                     set(key, json!("nat"));

@@ -13,8 +13,8 @@ use super::driver::Driver;
 pub struct NewSubnet {
     /// The subnet's network address and prefix length.
     pub subnet: IpNet,
-    /// The gateway's address. The default is the subnet's first address. In an overlay, each host has its own range of
-    /// the subnet, and the range's first address is the gateway.
+    /// The gateway's address. In a single-host network, the default is the subnet's first address. In an overlay, each
+    /// host has its own range of the subnet, and the range's first address is the gateway.
     pub gateway: Option<IpAddr>,
     /// The first and last address that containers may get. `None` allows the whole subnet.
     pub range: Option<(IpAddr, IpAddr)>,

@@ -78,8 +78,8 @@ impl Conflist {
         NetworkConfig::from_saved(&self.to_bytes(), config_dir)
     }
 
-    /// Whether two conflists have the same plugins with the same settings. Ignores that only one of them may have the
-    /// `ipam.args` that `mark_created_by_cnm` adds: `{"stableAddresses": true}`.
+    /// Whether two conflists have the same plugins and settings, apart from the key `ipam.args.stableAddresses` that
+    /// `mark_created_by_cnm` adds.
     pub(crate) fn has_same_plugins(&self, other: &Self) -> bool {
         let mut lists = [self.clone(), other.clone()];
         lists.iter_mut().for_each(Self::enable_stable_addresses);
@@ -142,10 +142,11 @@ impl Conflist {
         self.json["loadOnlyInlinedPlugins"] = json!(true);
     }
 
-    /// Removes `portmap` from a Docker network's list, because Docker publishes ports on this host itself.
+    /// Keeps `portmap` in a Docker network's list only if it has `ingress`, which publishes ports on all hosts. Docker
+    /// publishes ordinary ports itself.
     ///
-    /// The exception is a `portmap` with `ingress`, which publishes ports on all hosts. It moves to the end of the
-    /// list, after `dnsname`, so that the container gets its DNS names even if `portmap` fails.
+    /// A remaining `portmap` moves to the end of the list, so that `dnsname` registers the container's names even if
+    /// `portmap` fails.
     pub(crate) fn publish_only_ingress_ports(&mut self) {
         if let Some(plugins) = self.json["plugins"].as_array_mut() {
             plugins.retain(|plugin| kind_of(plugin) != PluginKind::Portmap || plugin["ingress"] == true);

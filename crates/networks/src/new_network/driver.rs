@@ -24,8 +24,7 @@ const WITHOUT_INTERFACE: [&str; 12] = [
 /// Drivers whose packets bypass the host's IP stack, so the host cannot publish their containers' ports. The same is
 /// true for macvlan and ipvlan, which have their own [`Driver`] variants.
 const WITHOUT_HOST: [&str; 9] = ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// cnm's plugins that are network drivers, except for the plugins in [`WITHOUT_HOST`]. `--ipam-driver` refuses the
-/// names in both lists.
+/// The names of cnm's network drivers that [`WITHOUT_HOST`] does not list. `--ipam-driver` refuses these names.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.

@@ -111,8 +111,8 @@ pub(super) struct OptionSpec {
 }
 
 impl OptionSpec {
-    /// Whether a driver supports the option. A chained plugin's option also works with a driver that `drivers` does not
-    /// list, such as `ptp`, if the host routes that driver's packets (`has_ports`).
+    /// Whether `driver` supports the option. The options of chained plugins, such as `portmap`, work with every driver
+    /// that can publish ports (`has_ports`), even if `self.drivers` does not list the driver.
     fn is_for(&self, driver: Driver) -> bool {
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.has_ports();
         self.drivers == ALL || self.drivers.contains(&driver) || is_for_chained_plugin
@@ -394,8 +394,8 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,
 /// `master: …` becomes `option parent: …`.
 ///
-/// The flag `--interface-name` is another way to set an option, such as `parent` for macvlan. If the user gave the
-/// flag, `interface_option` is that option, and the error names the flag.
+/// `interface_option` is the option that the user has set through `--interface-name`, such as macvlan's `parent`. An
+/// error about this option names `--interface-name`.
 pub(crate) fn name_option(
     mut error: Error,
     options: &BTreeMap<String, String>,

@@ -1,7 +1,7 @@
 //! Removes networks: their configuration files, links, firewall rules and address reservations.
 //!
 //! Docker, podman and `cnm` can share an overlay on one host, each with its own configuration file. The overlay's links
-//! stay until the last of them removes the overlay.
+//! stay until the last of these files is removed.
 
 pub mod prune;
 pub mod revert_to_reference;
@@ -103,11 +103,11 @@ pub fn remove_without_file(runtime: &Runtime, name: &str) -> Result<OverlayRemov
     Ok(if is_on_other_hosts { OverlayRemoval::OnlyThisHost } else { OverlayRemoval::Complete })
 }
 
-/// Removes a network: its configuration file, links and address reservations. Returns a report of the attachments that
-/// were removed with it. The caller must hold the configuration lock.
+/// Removes a network, and reports the attachments that were removed with it. The caller must hold the configuration
+/// lock.
 ///
-/// If Docker, podman or `cnm` has another configuration file for the same overlay on this host, the overlay's links
-/// stay.
+/// If Docker, podman or `cnm` has another configuration file for the same overlay on this host, the overlay's links and
+/// address reservations stay. Otherwise they are deleted together with the network's file.
 ///
 /// # Errors
 /// With [`IfInUse::Refuse`], if a container is connected.
@@ -124,8 +124,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
-    // An overlay with `ingress` publishes ports even on hosts without containers. cnm creates its links there by
-    // briefly connecting an empty network namespace (a sandbox), which a killed process may have left connected.
+    // To set up an `ingress` overlay on a host without containers, cnm briefly connects an empty network namespace.
+    // Remove that namespace if a killed process has left it behind.
     ingress::remove_stale_sandbox(runtime, network)?;
     if if_in_use == IfInUse::Refuse {
         check_unused(runtime, network)?;
@@ -172,10 +172,10 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     Ok(pruned)
 }
 
-/// Disconnects `cnm`'s containers from an overlay that stays on this host because Docker or podman also has it. Does
-/// nothing unless `cnm` has created `network`.
+/// If `cnm` has created `network`, disconnects the containers that `cnm` has connected.
 ///
-/// Containers that stayed connected would be treated as stale when Docker or podman later removes the overlay.
+/// This is for an overlay that stays on the host for Docker or podman. When that engine later removes the overlay, any
+/// remaining containers of `cnm` would be treated as stale.
 fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {

@@ -177,7 +177,7 @@ pub fn prune(runtime: &Runtime, argument: &str, options: &PruneOptions) -> Resul
     })
 }
 
-/// Prunes all networks except `skipped`, also those whose configuration was deleted. Continues after a failure.
+/// Prunes every network that is not in `skipped`, even if its configuration was deleted. Continues after a failure.
 ///
 /// # Errors
 /// If the host's links or the saved CNI results cannot be read.
@@ -276,9 +276,9 @@ impl<'a> Pruner<'a> {
             return report.or_errors(&errors);
         }
 
-        // Skip GC if a reference plugin has connected a container that has no saved result. Unlike cnm's plugins, it
-        // does not write the container's id into the link's alias. So the container cannot be listed in
-        // `cni.dev/valid-attachments`, and GC would release its addresses.
+        // Without `--all`, skip GC if a container's id is unknown: `cni.dev/valid-attachments` could not list the
+        // container, so GC would release its addresses. This happens if a reference plugin has connected the container
+        // and no result was saved. Only cnm's plugins write the id into the link's alias.
         if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
             && !self.options.all
         {
@@ -388,8 +388,9 @@ impl<'a> Pruner<'a> {
         detach(self.runtime, &resolved)
     }
 
-    /// Whether pruning must keep an attachment. An attachment that `--keep` names always stays. Without `--all`, an
-    /// attachment also stays if its container is still connected.
+    /// Whether pruning must keep an attachment, for one of two reasons:
+    /// - `--keep` names the attachment.
+    /// - The container is still connected, and the user has not given `--all`.
     fn is_valid(&self, attachment: &Attachment) -> bool {
         let Attachment { container_id, ifname, .. } = attachment;
         if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {

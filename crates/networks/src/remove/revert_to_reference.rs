@@ -153,8 +153,7 @@ struct Successors<'a> {
 enum Successor {
     /// Another project's plugin, at this path.
     Foreign(PathBuf),
-    /// cnm's plugin stays installed. `cnm uninstall` restores the plugins that `cnm install` has replaced, but has none
-    /// with this name.
+    /// cnm's plugin stays installed, because `cnm uninstall` has no earlier plugin of this name to restore.
     Own,
     /// No binary: cnm's plugin is removed with its package.
     Removed,

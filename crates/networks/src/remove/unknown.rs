@@ -12,10 +12,11 @@ use libcni::runtime::Runtime;
 use linux::Linux;
 use model::{Kernel, Link, LinkName, Netns};
 
-/// Returns the name of a host veth that the reference plugin `bridge` or `ptp` has created in `network`, and that no
-/// saved CNI result mentions. It belongs to a container that cnm does not know.
+/// Looks for an unknown container that the reference plugin `bridge` or `ptp` has connected to `network`. Returns the
+/// name of the container's host veth.
 ///
-/// The veths of `known_attachments` are ignored, even if their saved results have been deleted meanwhile.
+/// A container is unknown if its veth is neither in a saved CNI result nor in `known_attachments`, whose saved results
+/// may have been deleted meanwhile.
 ///
 /// # Errors
 /// If the links or the saved results cannot be read.

@@ -138,8 +138,8 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
 /// A definition is missing if the overlay was created while `overlay-agent` was not running, or by an earlier cnm.
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
-    // Keep the networks that cnm, podman or Docker has created, that use `overlay-agent` (only those have a
-    // `definition`), and whose definition the agent has not saved.
+    // Of the networks created by cnm, podman or Docker, keep the overlays whose definition the agent has not saved.
+    // `definition` is `None` for a network that does not use `overlay-agent`.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
             && definitions::definition(network).is_some()
@@ -187,7 +187,7 @@ fn repair_attachment(
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
     let endpoint = locator.locate(listed);
-    // `cnm repair --watch` (`HostOnly`) only reports a container whose interface is missing, so it needs no lock then.
+    // If a container's interface is missing, `cnm repair --watch` (`HostOnly`) changes nothing, and needs no lock.
     // Locking would create a lock file, even on a host whose containers do not use cnm's plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };

@@ -32,9 +32,8 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
         }
     }
 
-    // Report each host whose heartbeats have stopped. It is an error if the host had containers in one of `networks`,
-    // and a warning otherwise. `tunnel_addresses` has an entry for each overlay that the host has joined.
-    // `idle_networks` lists the overlays in which the host had no container.
+    // Report the hosts whose heartbeats have stopped. A host that had containers in one of `networks` causes an error.
+    // Any other host causes only a warning.
     for host in status.hosts.iter().filter(|host| !host.alive) {
         let common_overlays =
             Vec::from_iter(overlays.iter().filter(|(vni, _)| host.tunnel_addresses.contains_key(vni)));

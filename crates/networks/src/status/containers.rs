@@ -160,7 +160,8 @@ fn examine_ended_holders(
         if let Some(HeldPort { holder, .. }) = held.iter().find(waits)
             && reported.insert(&holder.container_id)
         {
-            let advice = format!("remove the ended container's stale state: cnm prune {}", ended.holder.network);
+            let advice =
+                format!("the host port still leads to the ended container; run: cnm prune {}", ended.holder.network);
             let waiting = describe(holder);
             let ended = describe(ended.holder);
             let error =

@@ -61,8 +61,7 @@ impl Findings {
         }
     }
 
-    /// Records the check `what` as examined. If `result` is an error, the check could not run, and is recorded as not
-    /// examined.
+    /// Records whether the check `what` could run: in `examined` if `result` is `Ok`, and otherwise in `not_examined`.
     pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
         match result {
             Ok(()) if self.examined.contains(&what) => {}
@@ -71,9 +70,9 @@ impl Findings {
         }
     }
 
-    /// Adds the results of the probes (test packets through the host's firewall): their warnings, and a problem for
-    /// each network whose outgoing packets are dropped. A network that already has a problem gets no second one,
-    /// because the first is usually the cause.
+    /// Adds the warnings and problems that the probes (test packets through the host's firewall) have found.
+    ///
+    /// If a network already has a problem, its dropped probes are not reported: that problem is usually their cause.
     pub(super) fn add_probes(&mut self, probes: &Probes) {
         for cut_off in &probes.cut_off {
             if !self.has_problem_in(&cut_off.network) {

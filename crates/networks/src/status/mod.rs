@@ -153,7 +153,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     Ok(report)
 }
 
-/// Returns the severity of an invalid configuration file. It is a warning, except in two cases:
+/// Returns the severity of an invalid configuration file: an error in these two cases, and otherwise a warning.
 ///
 /// - The file configures the network of Kubernetes pods.
 /// - The file mentions a network that has containers, and no valid file defines that network.

@@ -36,7 +36,7 @@ pub const DOCKERS_PORTS: &str = "dockerPortMappings";
 /// Docker requests an address before the container has a network namespace. The real container takes the address over
 /// when it is connected.
 pub const PLACEHOLDER: &str = "docker-";
-/// The interface name under which a [placeholder](PLACEHOLDER) reserves an IP address for a Docker container.
+/// The dummy interface name in an IP address reservation that has a [dummy container id](PLACEHOLDER).
 pub const PLACEHOLDER_IFNAME: &str = "address";
 pub use libcni::cache::START_TIMEOUT;
 

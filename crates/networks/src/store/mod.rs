@@ -56,7 +56,8 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
 /// file, from its containers' saved CNI [`results`].
 pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
-    // A runtime's network may have the name of a built-in network, like nerdctl's `bridge`, and then takes precedence.
+    // Search the saved results even if a built-in network matches. nerdctl, for example, has its own network `bridge`,
+    // which takes precedence over cnm's built-in `bridge`.
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
         results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
     }
@@ -77,8 +78,9 @@ pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str)
     find(runtime, known, argument).map_or_else(|| network(runtime, argument), |network| Ok(network.clone()))
 }
 
-/// Returns the network with this name or id. If there is none, the error may suggest `cnm network create`, so commands
-/// that remove a network call [`network`] instead.
+/// Returns the network with this name or id. If there is none, the error may suggest `cnm network create`.
+///
+/// Use [`network`] where that advice makes no sense, as when removing a network.
 pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     // Do not suggest a name that `cnm network create` would refuse: `default` (`PREDEFINED`), or an invalid name.
     if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {

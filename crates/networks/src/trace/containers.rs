@@ -48,8 +48,8 @@ pub(super) struct Containers {
 }
 
 impl Containers {
-    /// Lists the containers that have saved CNI results, that podman's or CRI-O's conmon runs, or that the caller has
-    /// fetched from Docker (`of_engines`).
+    /// Lists this host's containers from three sources: the saved CNI results, the conmon processes of podman and
+    /// CRI-O, and `of_engines`, which the caller has fetched from Docker.
     pub(super) fn list(runtime: &Runtime, mut of_engines: Vec<EngineContainer>) -> Result<Self, Error> {
         let mut attachments = runtime.attachments()?;
         attachments.retain(|attachment| !attachment.is_loopback());

@@ -65,10 +65,9 @@ fn find_veth<'a>(host: &'a Namespace, attachment: &Attachment) -> Option<&'a Lin
     host.links.values().find(|link| names.contains(&link.name.as_str()))
 }
 
-/// Whether `link` reaches a container without routing. `veth` is the host's end of the container's veth pair. These
-/// links do:
+/// Whether `link` reaches the container behind the host's `veth` without routing. That is true if `link` is:
 ///
-/// - `veth` itself, and its bridge;
+/// - `veth` itself, or its bridge;
 /// - the veth peer of another port of that bridge, such as the gateway interface of a VLAN.
 fn is_on_same_segment(host: &Namespace, link: &Link, veth: &Link) -> bool {
     if link.index == veth.index || link.index == veth.master {

@@ -1,11 +1,11 @@
 //! Migrates the host's firewall settings during `cnm upgrade`, and reports the effect on published ports.
 //!
-//! ufw drops forwarded packets by default. Versions before 0.4.0 open published ports regardless; later versions do so
-//! only with `"acceptPublishedPorts": true`. So that the ports stay open, the first upgrade from an old version writes
-//! this setting to `/etc/cni/cnm-firewall.json`.
+//! ufw drops forwarded packets by default. cnm before 0.4.0 opens published ports regardless; later versions do so only
+//! with `"acceptPublishedPorts": true`. The first upgrade from an old version looks for an allow-list: a
+//! `ufw route allow` rule that admits only certain clients to containers.
 //!
-//! The exception is a host with an allow-list: a `ufw route allow` rule that admits only certain clients to containers.
-//! The setting would admit all clients, so it is not written, and the administrator gets the ufw commands to run.
+//! - Without an allow-list, the upgrade writes the setting to `/etc/cni/cnm-firewall.json`, so the ports stay open.
+//! - With an allow-list, the setting would admit too many clients. The administrator gets ufw commands to run instead.
 
 mod ufw_rules;
 
@@ -154,18 +154,20 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     let mut subnets = subnets_of(&networks);
     let mut host = Linux::open(None)?;
     for rule in &rules {
-        // A rule's destination may be a container subnet that cnm does not know, like Nomad's while no container runs.
+        // A ufw rule may name a container subnet that cnm does not know. For example, cnm does not know Nomad's subnet
+        // while no Nomad container runs.
         subnets.extend(rule.possible_subnet(&mut host)?);
     }
     let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
     match FirewallSettings::read()?.accepts_published {
         Some(true) if has_allow_list => return Ok(Decision::Contradiction),
         None if has_allow_list => {
-            // If ufw allows a port only from certain clients, cnm 0.3.0 exempts the port from its accept rules with a
-            // RETURN rule. A later step of the upgrade would delete these RETURN rules. A network with its own
-            // `"acceptPublishedPorts": true` would then open the port to everyone. So repair such networks first: the
-            // repair stores their setting in the ruleset, as the suffix `//published` of a chain's name. The later step
-            // sees that setting, and keeps the RETURN rules.
+            // Repair the networks with their own `"acceptPublishedPorts": true` first, so that the upgrade does not
+            // open a restricted port to everyone.
+            //
+            // For each port that ufw restricts to certain clients, cnm 0.3.0 has written a RETURN rule that skips cnm's
+            // accept rules. A later upgrade step keeps these RETURN rules only if it finds the network's setting in the
+            // ruleset. The repair records the setting, by appending `//published` to a chain's name.
             for network in networks.iter().filter(|network| opens_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
@@ -197,9 +199,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     if !ports.is_empty() {
         text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
     }
-    // Select the ports whose advised ufw rule must name the container's address. If ufw allows port 80 of another
-    // container only from certain clients, then `allow to any port 80` would lift that restriction. Skip the ports that
-    // a ufw command cannot express: SCTP ports, and unknown container ports (`target.1` is 0).
+    // If ufw restricts a port number to certain clients, advise a rule with the container's address. A rule like
+    // `allow to any port 80` would lift the restriction for other containers, too.
+    // A ufw command cannot express SCTP or an unknown container port (`target.1` is 0), so skip such ports.
     let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.1 != 0

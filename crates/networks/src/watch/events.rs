@@ -148,8 +148,8 @@ impl Suspicion {
     /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label for the event, so that the
     /// watcher can recognise repetitions.
     fn add_link(&mut self, link: Link) -> String {
-        // Label cnm's links by name. Label other links by type, like `veth`: programs like Docker give each link a new
-        // name, so a label with the name would never repeat.
+        // Repeated events should get the same label. Programs like Docker give each link a new name, so label their
+        // links by type, like `veth`. Label cnm's links by name.
         let label = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
@@ -167,11 +167,11 @@ fn is_cnm_program(name: &str) -> bool {
     name.starts_with("cnm") || OWN_PROGRAMS.contains(&name)
 }
 
-/// Whether a container's attachment depends on a host link. It depends on these links:
+/// Whether a container's attachment depends on the host link `link`. This is true in two cases:
 ///
-/// - The host interfaces in the result of its ADD.
-/// - The shared links, like a bridge, that its network has created or names in its configuration. A link whose alias
-///   identifies a single container (an `OwnerTag`) is not shared.
+/// - The result of the attachment's ADD lists the link.
+/// - The link is shared, like a bridge, and the network has created it or names it in its configuration. A link counts
+///   as shared if its alias has no `OwnerTag`, which would identify a single container.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
     attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))

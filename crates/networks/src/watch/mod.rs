@@ -152,8 +152,8 @@ impl<'a> Watcher<'a> {
         }
         self.check_and_repair(suspicion, start);
 
-        // Log "is watching" only after the initial check of all containers. Repairs above this line in the log then
-        // concern damage from before the watcher started.
+        // Log "is watching" only after the initial check of all containers. The message then separates the repairs of
+        // old damage from the repairs of damage that the watcher has seen happen.
         if self.is_first_round {
             self.is_first_round = false;
             log::info(format!("cnm {} is watching the firewall and the links of this host", cni::OWN_VERSION));

@@ -81,8 +81,8 @@ impl Round<'_> {
         if self.network.is_some() || !self.suspicion.has_firewall_changed {
             return;
         }
-        // The other program may have restored a saved ruleset, as with `nft -f`, that has an earlier cnm version's
-        // tables. CHECK finds no damage in tables with an old layout, so upgrade them first.
+        // Upgrade cnm's tables first: `nft -f` may have restored the tables of an earlier cnm version, and CHECK does
+        // not report their old layout as damage.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
         // Keep the stale rules that another project's plugin may be responsible for deleting (`is_foreign`).
         match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
@@ -155,11 +155,11 @@ impl Round<'_> {
 
     /// Checks and repairs the attachments, and records the failures.
     ///
-    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too. A
-    /// network is listed if one of its attachments was not found intact, unless that is only a repeated failure.
+    /// Returns the repaired attachments, and the names of the networks whose other containers may be damaged, too.
+    /// Intact attachments and repeated failures do not put a network on that list; every other outcome does.
     fn repair(&mut self, attachments: &[Attachment]) -> (Vec<RepairedAttachment>, BTreeSet<String>) {
-        // The empty argument would list all attachments, to order the default routes inside a container. `HostOnly`
-        // does not need that list, because it checks only the host's network namespace.
+        // Leave the argument `host_attachments` empty. It serves to order the default routes inside a container, and
+        // `HostOnly` checks only the host's network namespace.
         let outcomes = repair_attachments(&self.runtime, attachments, &[], RepairMode::HostOnly);
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
@@ -203,8 +203,9 @@ impl Round<'_> {
         (repaired, damaged_networks)
     }
 
-    /// Cleans up after the overlays that podman has removed. That needs their configuration, so this also saves a copy
-    /// of each new overlay's configuration. Returns the names of the new overlays.
+    /// Cleans up after the overlays that podman has removed, and returns the names of podman's new overlays.
+    ///
+    /// Saves a copy of each new overlay's configuration, which the clean-up needs once podman has removed the overlay.
     fn follow_podman(&mut self) -> Vec<String> {
         let is_due = self.suspicion.has_podman_changed
             || self.suspicion.extent != Extent::None

@@ -15,8 +15,8 @@ const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time from the start of a round that repairs something to the next round. It limits the CPU time that the
 /// watcher uses if another program keeps deleting the rules.
 const PAUSE_AFTER_REPAIR: Duration = Duration::from_secs(1);
-/// The first back-off: after a round that repairs nothing, the kind of event that started the round cannot start
-/// another for this time. Each further such round doubles the back-off.
+/// If the watcher finds nothing to repair after an event, it waits this long before it reacts to the same kind of event
+/// again. The wait doubles each time it finds nothing.
 const FIRST_BACK_OFF: Duration = Duration::from_millis(250);
 /// The longest back-off. If rounds are slow, `BACK_OFF_PER_ROUND_DURATION` raises this limit.
 const BACK_OFF_LIMIT: Duration = Duration::from_secs(8);

@@ -1,7 +1,8 @@
-//! Explains the loss of a traced packet inside a netfilter hook: names the rule that has dropped it and the program
-//! that manages the rule, and advises how to allow the packet.
+//! Explains why a traced packet was lost inside a netfilter hook. Names the dropping rule and the program that manages
+//! it, and advises how to allow the packet.
 //!
-//! A `Hop` is a sighting of the packet at the beginning or end of a hook, with the rules that have matched afterwards.
+//! The trace sees the packet at the beginning and end of a hook. A `Hop` holds one such sighting, and the rules that
+//! the packet matched next.
 
 use cni::Error;
 use model::{is_endpoint_group, is_shared_group};

@@ -130,7 +130,8 @@ impl<'a> Diagnosis<'a> {
             (Layer::Ip, HookPoint::Prerouting) | (Layer::Bridge, HookPoint::Input) => {
                 routing::explain(hop, self.origin)
             }
-            // An ordinary packet counts as delivered after the input hook, so this one is still wrapped in VXLAN.
+            // The packet was lost after the input hook, so it must be a VXLAN packet. Any other packet counts as
+            // delivered once it has passed that hook.
             (Layer::Ip, HookPoint::Input) => {
                 Ok(Cause::new(CauseKind::Link, "no VXLAN device of the host accepts the packet from the tunnel")
                     .with_advice("compare the VNI and UDP port on both hosts: ip -details link show type vxlan"))

@@ -211,8 +211,8 @@ impl Enforcer {
             self.cluster.set_sandboxes(found.by_link);
             self.pod_with_foreign_plugin = found.with_foreign_plugin;
         }
-        // Deleting the conntrack entries of deleted pods needs a pass over the whole conntrack table. So leave that to
-        // the periodic `inspect`, unless a new pod already has such an address, and would inherit the connections.
+        // If a new pod has a deleted pod's address, delete the old conntrack entries at once, or the new pod would
+        // inherit the connections. Otherwise leave them to the periodic `inspect`: deleting scans all of conntrack.
         let has_reused_address = self.cluster.has_reused_address();
         let changes = self.translator.update(&mut self.cluster);
         self.table.apply(self.translator.ruleset(), &changes)?;

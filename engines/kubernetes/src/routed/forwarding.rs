@@ -41,8 +41,8 @@ pub(crate) struct Forwarding {
 impl Forwarding {
     /// Pings from a few `pods`, and sets `self.problem` if this node's firewall drops the pings.
     ///
-    /// The destination is `other_node`, an address that is known to answer this node's own pings. If it is `None`, each
-    /// pod pings the next pod in the list.
+    /// If `other_node` is given, the pods ping that address, which must be known to answer this node's own pings.
+    /// Otherwise, each pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
         // The only pod of the only node has nobody to ping.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
@@ -85,8 +85,8 @@ fn trace(pod: &PodAddress, destination: IpAddr) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
-/// Returns a problem if `cause`, from the output of `cnm trace --json`, blames a forward chain of this node. A drop by
-/// a NetworkPolicy is intended, and is no problem.
+/// Returns a problem if a forward chain of this node has dropped the packet for a reason other than a NetworkPolicy.
+/// `cause` is from the output of `cnm trace --json`.
 fn blame_firewall(cause: &Value) -> Option<Problem> {
     if cause["forwardHook"] != true || cause["networkPolicy"] == true {
         return None;

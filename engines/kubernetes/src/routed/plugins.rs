@@ -27,8 +27,8 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     if let Some(driver) = own_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name)) {
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
-            "another program has replaced the plugin {driver} on this node; only cnm's `{driver}` keeps packets \
-             for other nodes' pods from leaking unencrypted through the default route after a boot"
+            "another program has replaced the plugin {driver} on this node; after a boot, the replacement lets \
+             packets for other nodes' pods take the default route, unencrypted"
         );
         problems.push(Problem::new(severity, msg, "delete cnm's pod on this node; the new pod installs the plugins"));
     }

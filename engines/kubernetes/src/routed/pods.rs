@@ -22,10 +22,9 @@ use super::saved_mtu::with_mtu;
 /// The pods of this node.
 #[derive(Default)]
 pub(crate) struct Pods {
-    /// The attachments whose network namespace was missing at the previous call of `visit`.
+    /// The attachments whose sandbox was gone at the last call of `visit`.
     ///
-    /// The runtime may be about to call DEL for them. So their addresses are freed only if that has not happened by
-    /// the next call of `visit`.
+    /// The runtime gets until the next `visit` to call DEL for them. Then `visit` frees their addresses itself.
     unused: Vec<Attachment>,
     /// The addresses of the pods that were running at the last call of `visit`.
     pub(crate) running: Vec<PodAddress>,

@@ -52,10 +52,10 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
 }
 
-/// Whether any pod that was started with `file` has an interface in cnm's network. `network` is the network name in
-/// that file.
+/// Checks the running pods that started after the last change of `file`. Returns whether any of them has an interface
+/// in cnm's network, or `None` if there are no such pods.
 ///
-/// Only running pods that started after the file's last change count. Returns `None` if there are none.
+/// `network` is the network name in `file`.
 fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>> {
     let cache = Runtime::from_environment().cache;
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();

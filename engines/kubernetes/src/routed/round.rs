@@ -75,8 +75,8 @@ pub struct RoutedNode {
 impl RoutedNode {
     /// Creates the daemon's state. Nothing in the kernel changes before the first `run_round`.
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
-        // The daemon saves a list of the namespaces that have NetworkPolicies, for the CNI plugin. The policies may
-        // have changed while no daemon was running.
+        // Mark the saved list of namespaces with NetworkPolicies as outdated. The policies may have changed while no
+        // daemon was running.
         policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
@@ -180,8 +180,8 @@ impl RoutedNode {
 
         let start = Instant::now();
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
-            // `synchronize` refuses a podCIDR that lies inside a larger LAN, but only warns if the installed CNI
-            // configuration already uses that podCIDR.
+            // Tell the router which podCIDRs are already in use. For a podCIDR inside a larger LAN, `synchronize` warns
+            // if the podCIDR is in use, and fails if it is new.
             self.router.note_installed(&files::installed().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
@@ -277,8 +277,8 @@ impl RoutedNode {
     }
 }
 
-/// Whether this node has never had cnm's pod network, or has enforced NetworkPolicies so far. Such a node enforces
-/// them if neither the settings nor the nodes' annotations decide.
+/// Whether this node enforces NetworkPolicies by default. True if cnm's CNI configuration is not installed yet, or if
+/// the node has enforced policies so far.
 fn is_new_or_enforcing() -> bool {
     files::installed().is_none() || policies::has_namespace_list()
 }

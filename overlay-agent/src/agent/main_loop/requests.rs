@@ -134,9 +134,9 @@ impl Agent<'_> {
 
         let admission = self.cluster.admit(request, since.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
-            // `network create` first runs the CNI verb STATUS, whose `request` claims nothing, and then sends
-            // `Request::Define`. Keep `request` to claim host subnets at that point, so the first ADD need not wait.
-            // Host subnets that the configuration sets (`fixed_subnets`) are not claimed in advance.
+            // Keep a STATUS request for `Request::Define`, which `network create` sends next. The agent uses the kept
+            // request to claim host subnets in advance, so that the first ADD need not wait. This does not apply to
+            // host subnets that the configuration sets (`fixed_subnets`).
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 

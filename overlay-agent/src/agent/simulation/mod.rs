@@ -207,7 +207,6 @@ impl Simulation {
         RemoteTables { names: self.names[host].of(&network_name(vni)), ..self.kernels[host].remote_tables(vni) }
     }
 
-    /// Returns the entries, allowed VXLAN senders and DNS names that `host` needs for the network's other hosts.
     fn expected_tables(&self, host: usize, vni: Vni) -> RemoteTables {
         let mut expected = RemoteTables::default();
         for (_, kernel) in self.kernels.iter().enumerate().filter(|(other, _)| *other != host) {

@@ -23,8 +23,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1300);
 /// A host is reported as unreachable after this time without a heartbeat. It is longer than [`HEARTBEAT_TIMEOUT`], so
 /// that a busy host or a restarting agent causes no false alarm.
 pub(in crate::cluster) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a host must send heartbeats without a gap to count as steady. Agents send test packets to each other's
-/// VXLAN port. A steady agent has had time to answer, so silence means a blocked port.
+/// How long a host must send heartbeats without a gap to count as steady. An unanswered test of a host's VXLAN port
+/// indicates a blocked port only if the host is steady, because a stopped agent does not answer either.
 const STEADY_AFTER: Duration = Duration::from_secs(1);
 /// How long an agent's heartbeats can still arrive after it has exited, because other hosts relay them.
 const RELAYED_FOR: Duration = Duration::from_secs(3);
@@ -36,8 +36,8 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
     contacts: HashMap<SocketAddr, Contact>,
-    /// Whether this host knows other agents, and has received the complete gossip state of each. Agents that have
-    /// written no state yet (`is_joining`), or whose heartbeats have stopped, are not waited for.
+    /// Whether a complete gossip state has arrived from every live agent that has written one. False while this host
+    /// knows no other agent.
     pub(in crate::cluster) has_all_states: bool,
     clock: Clock,
 }
@@ -111,7 +111,7 @@ impl Replicas {
         self.hosts.values().map(|replica| &replica.host)
     }
 
-    /// Returns the other live hosts. A host with the id of `this` counts only if it is a running clone of this host.
+    /// Returns the live hosts other than `this`. They include a running clone of `this`, which has the same host id.
     pub(in crate::cluster) fn live_hosts(&self, this: &Member) -> impl Iterator<Item = &Member> + use<'_> {
         let address = this.address;
         let id = this.record.id;
@@ -245,7 +245,7 @@ impl Replicas {
         true
     }
 
-    /// Copies a network's endpoints from its own chitchat instance, for the hosts in `only` (`None`: for all hosts).
+    /// Copies the hosts' endpoints from the gossip `states` of the network `vni`. `only` limits this to some hosts.
     pub(in crate::cluster) fn copy_endpoints(
         &mut self,
         vni: Vni,

@@ -14,8 +14,8 @@ pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(20
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two writes. A write sends this host's changes to the other hosts in a gossip message.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// Replaces `WRITE_INTERVAL` before a write with a new container address. It is short, because the container's packets
-/// get no answer until the other hosts know the address.
+/// The minimum pause before a gossip message that announces a new container address. The pause is short, because the
+/// container's packets get no answer until the other hosts know the address.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a write is delayed after a container has changed. In this time, chained CNI plugins add the container's
 /// names and ports, so that one write can carry all these changes.

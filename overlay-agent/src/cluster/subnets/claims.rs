@@ -116,8 +116,8 @@ impl Claims {
         &mut own_claim.claim
     }
 
-    /// Claims a new host subnet in each of the overlay's subnets where this host has none, or is
-    /// running out of addresses. Returns whether the claim has changed.
+    /// Claims an address range (host subnet) wherever this host is short of addresses in the overlay. Returns whether
+    /// the claim has changed.
     ///
     /// Host subnets that the network's configuration sets explicitly (`--ip-range`) are usable without a waiting time.
     pub(in crate::cluster) fn claim(
@@ -237,8 +237,8 @@ impl Claims {
         has_expired
     }
 
-    /// Postpones this host's start times to at least `unix_time`, after it was removed from the cluster. Hosts that
-    /// have taken its host subnets meanwhile then win the conflict. Returns whether any claim has changed.
+    /// Redates this host's claims to `unix_time` or later, after its removal from the cluster. The older claim wins, so
+    /// hosts that have taken the same ranges meanwhile keep them. Returns whether any claim has changed.
     pub(in crate::cluster) fn demote(&mut self, unix_time: u64) -> bool {
         let mut is_changed = false;
         for OwnClaim { claim, .. } in self.networks.values_mut() {
@@ -275,8 +275,8 @@ impl Claims {
         })
     }
 
-    /// Whether this host has a free address in each of the overlay's subnets. While this host waits for a further
-    /// host subnet, the addresses of ADDs in progress count as used.
+    /// Whether this host has a free address in each of the overlay's subnets. If a newly claimed range is not usable
+    /// yet, the addresses that running ADDs will take do not count as free.
     pub(in crate::cluster) fn has_free_address(&self, vni: Vni, usage: &Usage<'_>) -> bool {
         let Some(claim) = self.get(vni) else { return false };
         let in_use = claim.subnets_in_use();

@@ -1,10 +1,10 @@
 //! Computes this host's range of ingress addresses.
 //!
-//! A host DNATs load-balanced connections to an *ingress address*: an alias, from its own range, of a remote container.
-//! Replies must return to that host to undo the DNAT. Their source, the alias, identifies it, so no SNAT is needed.
+//! An *ingress address* is a host's own alias for a remote container. The host DNATs load-balanced connections to the
+//! alias. Replies come from the alias, so its range shows which host must undo the DNAT, and no SNAT is needed.
 //!
 //! The ranges of two hosts must not overlap. Each host already has a unique host subnet (its part of the overlay's
-//! subnet), so the range is derived from that subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
+//! subnet), so the range is derived from the host subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -23,8 +23,8 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Never turn hairpin mode off. `vxlan-overlay` enables it by default during ADD. Later commands omit that default
-    // from `flags`, so that CHECK accepts the ports that early releases have created without hairpin mode.
+    // Never turn hairpin mode off: by default, `vxlan-overlay` sets `flags.hairpin` only during ADD. Its CHECK must
+    // accept the ports that early releases have created without hairpin mode.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());

@@ -68,11 +68,13 @@ pub fn accept_advertisements(link: &str) -> Sysctl {
 
 /// Returns the uplinks with `accept_ra` 1, which ignore router advertisements while forwarding is enabled.
 ///
-/// Normally only links with a default route count. Other links may lead to containers, whose router advertisements the
-/// host must not accept.
+/// These links count as uplinks:
 ///
-/// A host without an IPv4 default route may still be booting, so its uplink may have no route yet. Then every link
-/// without a master also counts, if `may_be_uplink` selects it.
+/// - Links with a default route.
+/// - If the host has no IPv4 default route, links that have no master and pass `may_be_uplink`. Such a host may still
+///   be booting.
+///
+/// Other links may lead to containers, whose router advertisements the host must not accept.
 fn find_uplinks(kernel: &mut dyn Kernel, may_be_uplink: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, Error> {
     let routes = kernel.default_routes(Netns::Host)?;
     let mut links = Vec::new();

@@ -44,9 +44,8 @@ pub(crate) fn set_missing_default_metrics(
         route.link = session.index(Netns::Sandbox, name)?;
         route.priority = metric_of_add(session, request, route)?;
 
-        // Among IPv4 routes with the same metric, the newest wins, so the restored route would take over the traffic.
-        // If a network that was connected later (its link index is higher) uses this metric, choose a higher metric, so
-        // that the later network keeps the traffic.
+        // The restored route must not take the traffic from a network that was connected later. Such a network has a
+        // higher link index. Among IPv4 routes with equal metrics, the newest wins, so raise the metric in a tie.
         let rivals = routes_of_other_links(session, route)?;
         let is_replaced = rivals.iter().any(|rival| rival.link > route.link && rival.priority == route.priority);
         if is_replaced && route.dst.addr().is_ipv4() {
@@ -95,14 +94,15 @@ fn is_default(route: &Route) -> bool {
 
 /// Returns the metric of a new default route.
 ///
-/// A route keeps its configured metric if its link is the sandbox's first, or if it
-/// [may replace the gateway](may_replace_gateway): in a Kubernetes pod, or if `ipam.routes` specifies the gateway.
+/// The route keeps its configured metric in these cases:
+///
+/// - Its link is the sandbox's first link.
+/// - The sandbox is a Kubernetes pod, or `ipam.routes` specifies the gateway (see `may_replace_gateway`).
 ///
 /// Any other route belongs to an additional network, and must not divert the container's open connections:
 ///
 /// - If a metric is configured, the route gets the first free metric from that value on.
-/// - Without one, the route gets a higher metric than all other default routes, and so takes over only when they are
-///   deleted.
+/// - Otherwise the route gets a higher metric than all other default routes. It takes over only when they are deleted.
 fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);
@@ -128,9 +128,12 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
     (first..=u32::MAX).find(|metric| routes.iter().all(|route| route.priority != *metric)).unwrap_or(first)
 }
 
-/// Checks that a route with the wanted destination, gateway, metric and table exists. If no table is configured, any
-/// table is accepted, because `vrf` or `sbr` may have moved the route. A default route may have a higher metric than
-/// configured, because ADD ranks it after other networks' default routes.
+/// Checks that a route matches `want`:
+///
+/// - The destination and the gateway must be equal.
+/// - If a metric is configured, a default route must have at least that metric, because ADD ranks it after other
+///   networks' default routes. Any other route must have exactly that metric.
+/// - The table is compared only if one is configured, because `vrf` or `sbr` may have moved the route.
 pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
     let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
     let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());

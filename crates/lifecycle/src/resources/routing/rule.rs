@@ -8,8 +8,8 @@ use model::{Change, Kernel, Netns, RoutingRule};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// Checks that a routing rule exists. Succeeds if the kernel lists no rule at all for the address family: a kernel
-/// always has default rules, unless it lacks policy routing or IPv6.
+/// Checks that a routing rule exists, if the kernel supports policy routing for the rule's address family. Such a
+/// kernel is recognised by listing at least its default rules.
 pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
     let has_rules = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());

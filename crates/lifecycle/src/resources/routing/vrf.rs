@@ -79,10 +79,10 @@ fn move_route(session: &mut Session<'_>, mut route: Route, table: u32) -> Result
     }
 }
 
-/// Deletes the VRF if its routing table differs from the configured table, and the container's link is its only port.
-/// Returns whether the VRF was deleted.
+/// Deletes the VRF if an earlier ADD for this link created it with a routing table other than `config.table`. Returns
+/// whether the VRF was deleted.
 ///
-/// The second condition shows that an earlier ADD for this link created the VRF.
+/// A VRF counts as created for this link if the link is its only port.
 fn delete_outdated_vrf(session: &mut Session<'_>, config: &VrfPort) -> Result<bool, Error> {
     let Some(vrf) = session.link(Netns::Sandbox, &config.vrf)? else { return Ok(false) };
     if !matches!((&vrf.kind, config.table), (LinkKind::Vrf { table }, Some(wanted)) if *table != wanted) {

@@ -19,10 +19,9 @@ pub(crate) const ADMIN: &str = "admin";
 const INVALID: &str = "masqueraded-invalid";
 const SYN: &str = "masqueraded-syn";
 
-/// The endpoints that own chains of the plugin `firewall`. Usually, the whole network owns these chains.
+/// The endpoints whose DEL must search the map [`CHAIN_OWNERS`] for chains of the plugin `firewall`.
 ///
-/// The map [`CHAIN_OWNERS`] records the owners of each chain. Searching that map is slow, so DEL does it only for
-/// endpoints in this set.
+/// These chains usually belong to a whole network and not to an endpoint, so most DELs can skip the slow search.
 pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.

@@ -81,9 +81,10 @@ fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rules that filter connections to a bridge. `published` is `None` in the gateway mode `nat`. In the mode
-/// `routed`, it is the address family, and the rules also accept ICMP and direct connections to published container
-/// ports.
+/// Returns the rules that filter connections to a bridge. `published` selects the gateway mode:
+///
+/// - `None` selects `nat`.
+/// - `Some(family)` selects `routed`, which also accepts ICMP and direct connections to published container ports.
 fn rules(chain: &SharedChain, published: Option<Family>) -> Vec<Rule> {
     let mut accepted = vec![
         Rule::default().iifname(&chain.device).comment("inside of the network"),

@@ -1,9 +1,9 @@
-//! The key `ingressPolicy` of the plugin `firewall`: drops packets between bridges that have a policy. It is unrelated
-//! to the ingress ports of overlays.
+//! The key `ingressPolicy` of the plugin `firewall`: drops packets between bridges that have a policy. The key is
+//! unrelated to the ingress ports of overlays.
 //!
-//! With `same-bridge`, containers on the same bridge still reach each other. With `isolated`, the rules drop these
-//! packets, too. The base chain looks a packet's input interface up in a map, which jumps to that bridge's chain. A
-//! `ChainKind` is the template for such chains.
+//! Containers on the same bridge can reach each other with the policy `same-bridge`, but not with `isolated`.
+//!
+//! Each bridge with a policy has its own chain. The base chain jumps to it through a map of input interfaces.
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, map, set};
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};

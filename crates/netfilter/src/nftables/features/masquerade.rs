@@ -63,8 +63,10 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
     ..SUBNET
 };
 
-/// An empty chain for a subnet that iptables masquerades instead of nftables. It exists only for the set element that
-/// comes with it, which makes [`forward_filter`] drop the subnet's invalid packets and clamp its MSS.
+/// An empty chain for a subnet that iptables masquerades instead of nftables.
+///
+/// Installing the chain also adds the subnet to a set, which is the chain's only purpose. For subnets in this set,
+/// [`forward_filter`] drops invalid packets and clamps the MSS.
 pub(crate) static BESIDE_IPTABLES: ChainKind = ChainKind {
     prefix: "nftmasq",
     base: &forward_filter::BASE,

@@ -3,9 +3,9 @@
 //! In the routing mesh, a client may connect to host A while the container runs on host B. The responses must return
 //! through A, because only A can undo its DNAT.
 //!
-//! Host A has forwarded the connection to an ingress address: an alias for the container that no other host uses. The
-//! responses have this alias as their source, so a look-up of the source address finds A's MAC address, to which B's
-//! bridge then sends the frame. Host B needs no state per connection.
+//! Each host has its own alias address for the container, called an ingress address. A forwards the connection to A's
+//! alias, so the responses have that alias as their source. B maps the source address to A's MAC address, and needs no
+//! state per connection.
 
 use std::collections::HashMap;
 
@@ -20,9 +20,10 @@ use crate::wire::{
 
 /// The map that sends a container's response back to the host that has forwarded the client's connection.
 ///
-/// Each host has its own range of ingress addresses, so a response's source address identifies the host. The key is the
-/// link group (`IFLA_GROUP`) that all veths of the overlay share, and that range. The value is the host's MAC address
-/// in the overlay.
+/// Each host forwards to its own range of alias addresses, so a response's source address identifies the host.
+///
+/// - Key: the link group (`IFLA_GROUP`) of the overlay's veths, and the host's address range.
+/// - Value: the host's MAC address in the overlay.
 static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4]);
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 

@@ -167,8 +167,8 @@ impl Jumps {
         Self { to_wanted, to_stale }
     }
 
-    /// Returns how many elements of the map `PORTS` jumped to `chain` when the map was read from the kernel. Returns 0
-    /// for a stale chain.
+    /// For a `chain` that is still wanted, returns how many elements of the map `PORTS` jump to it before the planned
+    /// changes. Returns 0 for any other chain.
     fn before(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }

@@ -1,9 +1,12 @@
 //! Stores published ports in nftables maps, and derives the map elements that perform the NAT.
 //!
-//! An entry says that one attachment publishes one host port. Several attachments can have an entry for the same port;
-//! they are the port's holders, numbered from 0. The maps `published4` and `published6` store the entries by port. The
-//! map `publishers` is the reverse index: it stores each attachment's port ranges. Fields of the nftables type `mark`
-//! hold plain 32-bit numbers here, not packet marks.
+//! An entry says that one attachment publishes one host port.
+//!
+//! - The maps `published4` and `published6` store the entries by port. Several attachments (holders) can publish the
+//!   same port, so its entries are numbered from 0.
+//! - The map `publishers` is the reverse index: it stores each attachment's port ranges.
+//!
+//! In these maps, fields of the nftables type `mark` hold plain 32-bit numbers, not packet marks.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -61,8 +64,8 @@ impl PortRange {
         (first.port..=self.last).map(move |port| HostPort { port, ..first })
     }
 
-    /// Returns the key of an attachment's port range number `index` in `publishers`, the nftables map from attachments
-    /// to their host ports.
+    /// Returns a key in the nftables map `publishers`, which lists each attachment's port ranges. `index` is a position
+    /// in the list of the attachment `tag`.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
         // `tag` is a pair of hexadecimal hashes that identifies the attachment. `marks` packs them into 32-bit fields.
         Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))

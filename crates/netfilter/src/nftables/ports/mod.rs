@@ -1,15 +1,18 @@
 //! Creates, compares and deletes published ports ([`Intent::Publish`](model::Intent)) in table `inet cnm`.
 //!
-//! The maps `published4` and `published6` record which attachment has which host port. The elements of the maps that
-//! perform the NAT (see `port_maps`) are derived from these entries. ADD and DEL derive the elements for the old and
-//! for the new entries, and apply the difference.
+//! There are three kinds of maps:
 //!
-//! The holders of a host port are the attachments that publish it. A port has several holders if, for example, a
-//! container publishes it on two networks, or a second container waits for it. `owner` is the attachment for which the
-//! plugin runs, and `tag` is its hash. The map `publishers` lists each attachment's host ports as numbered ranges, so
-//! that DEL finds them without a dump.
+//! - The entries of `published4` and `published6` record which attachment has which host port.
+//! - The NAT maps (see `port_maps`) are derived from these entries. ADD and DEL compute the NAT elements for the old
+//!   and for the new entries, and apply the difference.
+//! - `publishers` lists each attachment's host ports as numbered ranges, so that DEL finds them without a dump.
 //!
-//! A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
+//! Terms:
+//!
+//! - `owner` is the attachment for which the plugin runs, and `tag` is the attachment's hash.
+//! - A *holder* is an attachment that publishes a host port. A port has several holders if, for example, a container
+//!   publishes it on two networks, or a second container waits for it.
+//! - A *redirection* is a host port together with its target, such as TCP port 8080 to 10.1.2.3:80.
 
 pub(crate) mod conditions;
 mod entry;
@@ -68,8 +71,9 @@ pub(crate) fn install(
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
-    // Each transaction publishes one chunk of the ports. `count` is the attachment's number of port ranges in the map
-    // `publishers` after the previous chunk. `listed` holds the attachment's ports in that map before this call.
+    // Each transaction publishes one chunk of the ports, and records them as ranges in the map `publishers`.
+    // - `count`: how many ranges the attachment had after the previous chunk.
+    // - `listed`: the attachment's ports that were already recorded before this call.
     let mut count = 0;
     let mut listed = BTreeSet::new();
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
@@ -142,8 +146,8 @@ fn replace_holder(
     holders.retain(|entry| !entry.is_of(tag));
 
     for entry in wanted {
-        // With `may_wait`, a container may queue for a host port that is taken. That excludes ports that all hosts of
-        // an overlay publish (`ingress`): the other hosts would not know that the container is only waiting.
+        // A container can wait for a taken host port only if `may_wait` is set and neither entry has `ingress`. With
+        // `ingress`, the overlay's other hosts publish the port too, and would not know that the container is waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
             return Err(conflict(entry, holder));
@@ -182,8 +186,7 @@ pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publicatio
 
 /// Whether an attachment has published ports.
 pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> {
-    // Read only the attachment's port ranges, from index 0, and whether it has rules for portmap's `conditionsV4` or
-    // `conditionsV6`.
+    // `has_conditions` means that the attachment has rules for portmap's `conditionsV4` or `conditionsV6`.
     let Registry { ranges, has_conditions, .. } = Registry::read(nft, &Required::default(), tag, 0, &[])?;
     Ok(!ranges.is_empty() || has_conditions)
 }

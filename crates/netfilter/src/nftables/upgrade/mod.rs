@@ -1,12 +1,14 @@
 //! Upgrades cnm's tables from an outdated layout: 1 (0.1.0-alpha and 0.1.0-beta), 2 (0.1.0) or 3 (0.2.0).
 //!
-//! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
-//! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset. The
-//! upgrade from layout 1 replaces all chains and sets, except the sets of published ports. The module `compatible`
-//! handles the layouts 2 and 3.
+//! A layout is a version of a table's chains, sets and rules. Since layout 2, the name of an empty chain records the
+//! version, as in `layout-4`.
 //!
-//! A layout is a version of the tables' chains, sets and rules. A table states its layout by an empty version chain,
-//! such as `layout-4`. A shared chain holds the rules for one bridge or subnet, and can be rebuilt from its name.
+//! The old rules stay in the kernel when cnm's binary is replaced, and running containers depend on them. The first
+//! call that changes the firewall upgrades each table in one transaction, so no packet sees a partial ruleset.
+//!
+//! The upgrade from layout 1 keeps the sets of published ports, and replaces cnm's other sets and its chains. The chain
+//! for a bridge or subnet (a `SharedChain`) is rebuilt from the chain's name. The module `compatible` handles the
+//! layouts 2 and 3.
 
 mod compatible;
 pub(crate) mod overlays;
@@ -186,8 +188,7 @@ struct Upgrade {
     old_chains: Vec<String>,
     /// The names of the sets to delete.
     old_sets: Vec<String>,
-    /// The chains, sets and set elements to create. The verdict map elements that send packets to these chains are not
-    /// listed, because `plan` generates them.
+    /// The chains, sets and set elements to create. `plan` later adds the verdict map elements that jump to the chains.
     new: Required,
     /// The overlays whose VXLAN filter chains stay, but get new rules.
     overlays: Vec<Overlay>,

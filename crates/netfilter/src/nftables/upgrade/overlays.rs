@@ -3,8 +3,8 @@
 //! In cnm 0.1.0-beta, all overlays share one chain and the same sets of hosts. The upgrade gives each overlay its own
 //! chain and sets.
 //!
-//! The shared sets must stay while that release's `overlay-agent` runs, because it writes to them. So the newer agent
-//! replaces the sets at startup. A plugin replaces them only if no overlay uses the agent.
+//! If no overlay uses `overlay-agent`, a plugin can do the upgrade. Otherwise the new agent does it at startup, because
+//! the old agent writes to the shared sets as long as it runs.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
@@ -53,11 +53,9 @@ pub(crate) enum Caller {
     Other,
 }
 
-/// Replaces the VXLAN chain and sets that all overlays share in cnm 0.1.0-beta with a chain and sets for each overlay.
-///
-/// If any overlay uses `overlay-agent`, only a call from that agent changes anything.
+/// If the caller is `overlay-agent`, or no overlay uses the agent, gives each overlay its own VXLAN chain and sets.
+/// They replace the shared chain and sets of cnm 0.1.0-beta.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
-    // The closure returns the ruleset's generation that it has read (`None` for any), and the steps to commit.
     nft.transact(|nft| {
         let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
         let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;

@@ -14,8 +14,8 @@ use serde_json::Value;
 use super::directories::networks_directories;
 use super::network::{PodmanNetwork, configuration, find_driver};
 
-/// Adds the podman networks that use one of cnm's drivers to `directory`, which holds the networks and the invalid
-/// files found in the CNI configuration directory `config_dir`.
+/// Extends `directory` with the podman networks that use one of cnm's drivers. `directory` is the parsed content of the
+/// CNI configuration directory `config_dir`.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     if is_rootless_podman() {
         // Do not warn that root's configuration directory is unreadable: rootless podman does not use root's networks.

@@ -156,8 +156,9 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
         (format!("iifname \"{device}\""), format!("oifname \"{device}\""))
     };
 
-    // With `gatewayModeIPv4` or `gatewayModeIPv6`, cnm itself filters the packets to a subnet. If that covers all
-    // subnets, advise accepting every packet to the network. Otherwise, advise only replies and published ports.
+    // If every subnet has a gateway mode (`gatewayModeIPv4`, `gatewayModeIPv6`), cnm itself filters incoming packets,
+    // so the other firewall can accept them all. Otherwise, it should let in only replies and connections to published
+    // ports.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
     let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
         vec![from, to]

@@ -67,9 +67,9 @@ impl Prober<'_> {
 
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
-            // If the container or the host has no default route, the network may be isolated on purpose. Then report it
-            // only if a firewall chain's policy or catch-all rule has dropped the test packet (`is_by_default`). On a
-            // host without a default route, `to` is a LAN address instead of one of the `INTERNET` addresses.
+            // If the container or the host has no default route, the network may be isolated on purpose. In that case,
+            // report only a drop by a chain's policy or catch-all rule (`is_by_default`). The host has a default route
+            // if the test packet's destination `to` is in `INTERNET`.
             let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
             // A drop by a Kubernetes NetworkPolicy is intended.
             if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {

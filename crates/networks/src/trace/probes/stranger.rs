@@ -20,8 +20,9 @@ pub(super) const INTERNET: [IpAddr; 4] = [
 
 /// Returns addresses that test packets can use for a machine outside this host.
 ///
-/// They come from [`INTERNET`]. A host without a default route uses the last address of its LAN instead. Empty if the
-/// host has no uplink for the family.
+/// - With a default route: the family's addresses in [`INTERNET`].
+/// - Without a default route: the last address of the host's LAN.
+/// - Without an uplink for the family: none.
 pub(super) fn find_strangers(host: &Namespace, family: Family) -> Vec<IpAddr> {
     let own = host.global_addresses();
     let is_usable = |address: &IpAddr| {

@@ -83,7 +83,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
 pub(crate) async fn run(settings: &Settings, overlay: OverlaySettings, client: Client) -> anyhow::Result<()> {
     log::info("this cluster keeps the overlay of cnm 0.2.0 until MODE in cnm's manifest selects another mode");
     if !settings.unmasqueraded.is_empty() {
-        log::warn("NO_MASQUERADE has no effect in the overlay; unset it: only vxlan, direct and wireguard use it");
+        log::warn("NO_MASQUERADE has no effect with MODE=overlay; unset it, or change to another MODE");
     }
     let mut agent = Daemon::new(&["cnm-kubernetes", "agent"]);
     agent.variables = vec![
