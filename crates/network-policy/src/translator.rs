@@ -77,7 +77,7 @@ impl Translator {
     }
 
     /// Computes what each local pod may send and receive, and stores that in `ruleset.filters`, which must be empty.
-    /// Also computes the members of each new group to which these filters refer.
+    /// If a filter uses a new selector, such as `app=web`, stores the matching addresses in `ruleset.members`.
     fn update_filters(&mut self, cluster: &Cluster) {
         self.groups.clear();
         // Pods that are selected by the same policies share a filter.

@@ -57,7 +57,7 @@ pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelErro
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
         "the entry is needed for ({}), but belongs to {holder}; stop the container that has the entry, or run \
-         `cnm disconnect NETWORK CONTAINER`; if that container no longer exists, run `cnm prune NETWORK`",
+         `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run `cnm prune NETWORK`",
         wanted.comment
     );
     KernelError::new(format!("add element {wanted} to {}", wanted.set), EEXIST, message)
