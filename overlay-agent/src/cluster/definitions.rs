@@ -33,6 +33,7 @@ impl Cluster {
             }
         }
         self.members.removed_here.remove(&network.name);
+        self.members.being_removed.remove(&network.name);
         self.claims.define(network, unix_time());
         self.advertise_claims();
     }
@@ -69,12 +70,13 @@ impl Cluster {
 
     /// Advertises that a network was removed on this host, and releases this host's address ranges in the network.
     pub(crate) fn forget_network(&mut self, name: &str) {
+        let released = self.members.being_removed.remove(name);
         let members = &self.members;
         if let Decision { definition: Some(network), own, others, .. } = members.decide(name) {
             // `exempt` hosts may undo the removal: they have the network, or are unreachable and may have created it.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
-            let removed = own.map_or_else(|| network.clone(), |copy| copy.network);
+            let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
             self.members.removed_here.insert(name.to_owned(), removed);
             self.edit_catalog(Edit::Remove(Removal { network, exempt }));
         }

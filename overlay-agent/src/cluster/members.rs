@@ -62,6 +62,8 @@ pub struct Members {
     /// The last definition of each network that was removed on this host. If this definition is compatible with the
     /// cluster's, the host is allowed to create the network again with other settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
+    /// This host's settings of each network whose state file `network rm` has deleted, until its request arrives.
+    pub(super) being_removed: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
     /// The hosts that were alive at the last call of [`Members::update_alive`].
@@ -98,6 +100,7 @@ impl Members {
             known,
             catalog: Catalog::default(),
             removed_here: BTreeMap::new(),
+            being_removed: BTreeMap::new(),
             proven_seeds: BTreeSet::new(),
             alive: BTreeSet::new(),
         })

@@ -345,7 +345,9 @@ impl Cluster {
 
     /// Releases this host's claim in a network, after the network was removed here.
     pub fn release(&mut self, vni: Vni) {
-        self.claims.networks.remove(&vni);
+        if let Some(own) = self.claims.networks.remove(&vni) {
+            self.members.being_removed.insert(own.claim.network.name.clone(), own.claim.network);
+        }
         self.advertise_claims();
     }
 

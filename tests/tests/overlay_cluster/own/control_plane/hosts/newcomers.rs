@@ -230,3 +230,24 @@ fn an_outdated_option_is_reported_after_the_host_that_changed_it_is_gone() {
     first.cnm(&format!("{CREATE} -o egressRate=8G shop"));
     first.wait_for_no_problems();
 }
+
+#[test]
+fn a_newcomer_cannot_replace_the_definition_if_its_agent_notices_the_removal_early() {
+    let (first, _second, lan) = two_members();
+    first.cnm(&format!("{CREATE} --subnet 10.94.0.0/16 shop"));
+    let mut third = Member::in_lan(&lan, 3);
+    third.cnm("cluster init");
+    third.start_agent();
+    third.cnm(&format!("{CREATE} --subnet 10.20.0.0/16 shop"));
+    third.kill_agent();
+    third.run("rm /etc/overlay-agent.toml");
+    third.join(&first);
+    third.wait_for_problem("status", &["on this host, stop"]);
+    first.wait_for("h3", "subnets", json!(["10.20.12.0/24"]));
+
+    // `network rm` first deletes this file, and then sends its request. Let the agent react in between.
+    third.run(&format!("find {STATE} -name *94.json -delete"));
+    first.wait_for("h3", "subnets", json!([]));
+    third.cnm("network rm shop");
+    assert!(third.cnm_fails(&format!("{CREATE} -o icc=false shop")).contains("exists on other hosts"));
+}
