@@ -59,7 +59,7 @@ pub struct Attachment {
     pub args: Vec<(String, String)>,
     /// The values for capabilities, such as port mappings.
     pub capabilities: Object,
-    /// The result of ADD.
+    /// The result of ADD. `None` while ADD is running, or if it was interrupted.
     pub result: Option<Object>,
 }
 
@@ -171,8 +171,8 @@ impl Attachment {
         let Some(result) = &self.result else { return Vec::new() };
         let addresses = result.get("ips").and_then(Value::as_array).into_iter().flatten().map(|ip| ip.get("address"));
         // Results before CNI 0.3.0 have one address of each family.
-        let old = ["ip4", "ip6"].into_iter().map(|key| result.get(key).and_then(|ip| ip.get("ip")));
-        addresses.chain(old).flatten().filter_map(Value::as_str).collect()
+        let legacy_addresses = ["ip4", "ip6"].into_iter().map(|key| result.get(key).and_then(|ip| ip.get("ip")));
+        addresses.chain(legacy_addresses).flatten().filter_map(Value::as_str).collect()
     }
 
     /// The IP addresses in the result, without prefix lengths.
@@ -241,7 +241,7 @@ impl Cache {
         Self { directory: directory.into() }
     }
 
-    fn results(&self) -> PathBuf {
+    fn default_result_directory(&self) -> PathBuf {
         self.directory.join("results")
     }
 
@@ -250,14 +250,14 @@ impl Cache {
     ///
     /// Multus and the runtime may each save a file under the same name. Multus's directory comes first, because only
     /// its file lists the network's real plugins.
-    fn all_results(&self) -> [PathBuf; 3] {
-        [self.directory.join("multus/results"), self.results(), self.directory.join("cache/results")]
+    fn result_directories(&self) -> [PathBuf; 3] {
+        [self.directory.join("multus/results"), self.default_result_directory(), self.directory.join("cache/results")]
     }
 
     /// Reads all attachments. There are none if the directories do not exist.
     ///
     /// # Errors
-    /// Code 5 if a directory cannot be read.
+    /// [`Code::Io`] if a directory cannot be read.
     pub fn read(&self) -> Result<CacheContent, Error> {
         self.read_files(|_| true).map(CacheContent::separate_delegated)
     }
@@ -265,7 +265,7 @@ impl Cache {
     /// Reads the attachments to one network.
     ///
     /// # Errors
-    /// Code 5 if a directory cannot be read.
+    /// [`Code::Io`] if a directory cannot be read.
     pub fn read_network(&self, network: &str) -> Result<CacheContent, Error> {
         let prefix = format!("{network}-");
         let mut content = self.read_files(|name| name.starts_with(&prefix))?;
@@ -276,7 +276,7 @@ impl Cache {
     /// Reads the attachments of one container.
     ///
     /// # Errors
-    /// Code 5 if a directory cannot be read.
+    /// [`Code::Io`] if a directory cannot be read.
     pub fn read_container(&self, id: &str) -> Result<CacheContent, Error> {
         let mut content = self.read_files(|name| name.contains(id))?;
         content.attachments.retain(|attachment| attachment.container_id == id);
@@ -287,7 +287,8 @@ impl Cache {
     #[must_use]
     pub fn has_attachment_to(&self, network: &str) -> bool {
         let prefix = format!("{network}-");
-        let entries = self.all_results().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
+        let entries =
+            self.result_directories().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten();
         let files = entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
         let mut attachments = files.filter_map(|entry| Attachment::from_bytes(&fs::read(entry.path()).ok()?).ok());
         attachments.any(|attachment| attachment.network == network)
@@ -296,7 +297,7 @@ impl Cache {
     /// Reads each result file for whose name `is_selected` returns true.
     fn read_files(&self, is_selected: impl Fn(&str) -> bool) -> Result<CacheContent, Error> {
         let mut files = Vec::new();
-        for directory in self.all_results() {
+        for directory in self.result_directories() {
             let list = || fs::read_dir(&directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
             match list() {
                 Ok(mut names) => {
@@ -330,17 +331,17 @@ impl Cache {
     /// Saves an attachment. If that fails, an existing file is unchanged.
     ///
     /// # Errors
-    /// Code 5 if the file cannot be written.
+    /// [`Code::Io`] if the file cannot be written.
     pub fn write(&self, attachment: &Attachment) -> Result<(), Error> {
-        self.write_to(&self.results().join(file_name(attachment)), attachment)
+        self.write_to(&self.default_result_directory().join(file_name(attachment)), attachment)
     }
 
     /// Replaces a saved attachment, in the directory of its runtime. Does nothing if it is not saved any more.
     ///
     /// # Errors
-    /// Code 5 if the file cannot be written.
+    /// [`Code::Io`] if the file cannot be written.
     pub fn update(&self, attachment: &Attachment) -> Result<(), Error> {
-        let paths = self.all_results().map(|directory| directory.join(file_name(attachment)));
+        let paths = self.result_directories().map(|directory| directory.join(file_name(attachment)));
         paths.iter().find(|path| path.exists()).map_or(Ok(()), |path| self.write_to(path, attachment))
     }
 
@@ -349,8 +350,8 @@ impl Cache {
             Error::internal(format!("cannot encode the CNI result as JSON: {error}"))
                 .with_details("this is a bug in cnm; please report it")
         })?;
-        // Go's libcni takes every file in `results` for a saved result, so keep the temporary file in the parent
-        // directory.
+        // Go's libcni takes every file in `default_result_directory` for a saved result, so keep the temporary file in
+        // the parent directory.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
         // Like libcni, skip fsync: after a power failure the containers are gone, so their results are not needed.
         file::replace(path, &temporary, &bytes, Access::Private, Durability::Volatile)
@@ -361,24 +362,24 @@ impl Cache {
     pub fn read_again(&self, attachment: &Attachment) -> Option<Attachment> {
         let read =
             |directory: &PathBuf| Attachment::from_bytes(&fs::read(directory.join(file_name(attachment))).ok()?).ok();
-        self.all_results().iter().find_map(read)
+        self.result_directories().iter().find_map(read)
     }
 
     /// Whether an attachment is still saved.
     pub fn contains(&self, attachment: &Attachment) -> bool {
-        self.all_results().iter().any(|directory| directory.join(file_name(attachment)).exists())
+        self.result_directories().iter().any(|directory| directory.join(file_name(attachment)).exists())
     }
 
-    /// When an attachment was saved.
+    /// Returns the modification time of an attachment's file, or `None` if it is not saved.
     pub fn saved_at(&self, attachment: &Attachment) -> Option<SystemTime> {
         let modified = |directory: &PathBuf| fs::metadata(directory.join(file_name(attachment))).ok()?.modified().ok();
-        self.all_results().iter().find_map(modified)
+        self.result_directories().iter().find_map(modified)
     }
 
     /// Returns the modification time of each result directory, so that callers can detect added and removed
     /// attachments.
-    pub fn versions(&self) -> [Option<SystemTime>; 3] {
-        self.all_results().map(|directory| fs::metadata(directory).ok()?.modified().ok())
+    pub fn modification_times(&self) -> [Option<SystemTime>; 3] {
+        self.result_directories().map(|directory| fs::metadata(directory).ok()?.modified().ok())
     }
 
     /// Deletes the empty result files that a power failure has left.
@@ -386,7 +387,8 @@ impl Cache {
     /// Files younger than a minute are kept, because libcni may still be writing them. Errors are ignored, because a
     /// remaining empty file only causes a warning.
     pub fn remove_empty_files(&self) {
-        let is_old = |time: SystemTime| time.elapsed().map_or(true, |age| age.as_secs() >= 60);
+        const MIN_AGE: Duration = Duration::from_secs(60);
+        let is_old = |time: SystemTime| time.elapsed().map_or(true, |age| age >= MIN_AGE);
         for (path, _) in self.read().unwrap_or_default().invalid_files {
             if fs::metadata(&path).is_ok_and(|file| file.len() == 0 && file.modified().is_ok_and(is_old)) {
                 let _ = file::remove(&path);
@@ -397,9 +399,9 @@ impl Cache {
     /// Deletes the file of an attachment, if it exists.
     ///
     /// # Errors
-    /// Code 5 if the file cannot be deleted.
+    /// [`Code::Io`] if the file cannot be deleted.
     pub fn remove(&self, attachment: &Attachment) -> Result<(), Error> {
-        for directory in self.all_results() {
+        for directory in self.result_directories() {
             let path = directory.join(file_name(attachment));
             file::remove(&path).map_err(|error| io_error(&format!("cannot delete {}", path.display()), &error))?;
         }

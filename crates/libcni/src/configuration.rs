@@ -22,7 +22,7 @@ const BUILT_IN: [&str; 3] = [
 ];
 
 /// The name that selects the default network in `docker run --network`. No new network can have this name.
-pub const PREDEFINED: &str = "default";
+pub const RESERVED_NETWORK_NAME: &str = "default";
 /// The creation time of a network without a file: Go's zero time, as Docker prints it.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
@@ -75,10 +75,10 @@ impl NetworkConfig {
 
         let mut plugins = conf.list("plugins")?.iter().map(Plugin::parse).collect::<Result<Vec<_>, _>>()?;
         let mut bytes = bytes.to_vec();
-        if !flag(&conf, "loadOnlyInlinedPlugins")? {
-            let more = plugins_in_directory(&file.with_file_name(&name))?;
-            if !more.is_empty() {
-                plugins.extend(more);
+        if !read_flag(&conf, "loadOnlyInlinedPlugins")? {
+            let plugins_from_files = plugins_in_directory(&file.with_file_name(&name))?;
+            if !plugins_from_files.is_empty() {
+                plugins.extend(plugins_from_files);
                 bytes = with_all_plugins(&document, &plugins);
             }
         }
@@ -89,9 +89,9 @@ impl NetworkConfig {
         }
 
         Ok(Self {
-            version: version(&conf)?,
-            disable_check: flag(&conf, "disableCheck")?,
-            disable_gc: flag(&conf, "disableGC")?,
+            version: choose_version(&conf)?,
+            disable_check: read_flag(&conf, "disableCheck")?,
+            disable_gc: read_flag(&conf, "disableGC")?,
             metadata: Metadata::parse(&name, &bytes),
             name,
             plugins,
@@ -165,7 +165,7 @@ impl NetworkConfig {
     /// Parses the network's CNI version.
     ///
     /// # Errors
-    /// Code 1 if the version is unknown.
+    /// [`Code::IncompatibleVersion`] if the version is unknown.
     pub fn known_version(&self) -> Result<Version, Error> {
         if self.version.is_empty() {
             return Ok(Version::V0_1_0);
@@ -282,9 +282,9 @@ pub fn find_exact_network<'a>(networks: &'a [NetworkConfig], argument: &str) -> 
 /// Returns the alphabetically first configuration file in a directory. containerd and CRI-O use that file for pods.
 ///
 /// # Errors
-/// Code 5 if the directory cannot be read.
+/// [`Code::Io`] if the directory cannot be read.
 pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
-    let files = files(directory, &["conf", "conflist", "json"]);
+    let files = list_files(directory, &["conf", "conflist", "json"]);
     let files = files.map_err(|error| Error::io("read", directory, error))?;
     Ok(files.into_iter().next())
 }
@@ -297,11 +297,11 @@ pub fn first_file(directory: &Path) -> Result<Option<PathBuf>, Error> {
 /// If the user may not read the directory, the directory itself is listed in `invalid_files`.
 ///
 /// # Errors
-/// Code 5 if the directory cannot be read for a reason other than permissions.
+/// [`Code::Io`] if the directory cannot be read for a reason other than permissions.
 pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
     let failed = |error| Error::io("read network configurations in", directory, error);
-    let lists = files(directory, &["conflist"]).map_err(failed)?;
-    let single_plugins = files(directory, &["conf", "json"]).map_err(failed)?;
+    let lists = list_files(directory, &["conflist"]).map_err(failed)?;
+    let single_plugins = list_files(directory, &["conf", "json"]).map_err(failed)?;
 
     let mut content = Directory::default();
     if let Err(error) = fs::read_dir(directory)
@@ -335,7 +335,7 @@ pub fn read_directory(directory: &Path) -> Result<Directory, Error> {
 
 /// Returns the sorted files in a directory that have one of the `extensions`. A missing or forbidden directory counts
 /// as empty: containerd makes it readable only by root, and other users must still be able to list their own networks.
-fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
+fn list_files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
             return Ok(Vec::new());
@@ -344,7 +344,7 @@ fn files(directory: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
     };
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     files.retain(|path| {
-        path.extension().is_some_and(|have| extensions.iter().any(|want| have == *want)) && !path.is_dir()
+        path.extension().is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted)) && !path.is_dir()
     });
     files.sort();
     Ok(files)
@@ -356,7 +356,7 @@ fn plugins_in_directory(directory: &Path) -> Result<Vec<Plugin>, Error> {
         let bytes = fs::read(path).map_err(|error| Error::new(Code::Io, error.to_string()))?;
         Plugin::parse(&Node::root(&parse_file(&bytes)?))
     };
-    files(directory, &["conf"])
+    list_files(directory, &["conf"])
         .map_err(|error| Error::new(Code::Io, format!("{}: {error}", directory.display())))?
         .iter()
         .map(|path| read(path).map_err(|error| error.context(path.display())))
@@ -381,7 +381,7 @@ fn parse_file(bytes: &[u8]) -> Result<Json, Error> {
 }
 
 /// Reads a boolean. Like libcni, also accepts the case-insensitive strings "true" and "false".
-fn flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
+fn read_flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
     match conf.get(key)?.map(|node| node.value()) {
         Some(Json::String(text)) if text.eq_ignore_ascii_case("true") => Ok(true),
         Some(Json::String(text)) if text.eq_ignore_ascii_case("false") => Ok(false),
@@ -390,14 +390,14 @@ fn flag(conf: &Node<'_>, key: &str) -> Result<bool, Error> {
 }
 
 /// Returns the highest supported version in `cniVersions` and `cniVersion`, or else `cniVersion` as written.
-fn version(conf: &Node<'_>) -> Result<String, Error> {
-    let single = conf.text("cniVersion")?.unwrap_or_default();
-    let all = conf.strings("cniVersions")?;
-    if all.is_empty() {
-        return Ok(single.to_owned());
+fn choose_version(conf: &Node<'_>) -> Result<String, Error> {
+    let cni_version = conf.text("cniVersion")?.unwrap_or_default();
+    let cni_versions = conf.strings("cniVersions")?;
+    if cni_versions.is_empty() {
+        return Ok(cni_version.to_owned());
     }
-    let highest = all.into_iter().chain([single]).filter_map(Version::from_text).max();
-    Ok(highest.map_or_else(|| single.to_owned(), |version| version.as_str().to_owned()))
+    let highest = cni_versions.into_iter().chain([cni_version]).filter_map(Version::from_text).max();
+    Ok(highest.map_or_else(|| cni_version.to_owned(), |version| version.as_str().to_owned()))
 }
 
 /// Returns the kinds of the plugins in a saved configuration, even if the rest of the configuration is invalid.

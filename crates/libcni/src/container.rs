@@ -19,27 +19,25 @@ pub const POD_NAME: &str = "K8S_POD_NAME";
 pub const ENGINE_ID: &str = "K8S_POD_INFRA_CONTAINER_ID";
 
 /// Returns the value of a key in an attachment's `CNI_ARGS`.
-fn argument<'a>(attachment: &'a Attachment, wanted: &str) -> Option<&'a str> {
+fn cni_arg<'a>(attachment: &'a Attachment, wanted: &str) -> Option<&'a str> {
     attachment.args.iter().find(|(key, _)| key == wanted).map(|(_, value)| value.as_str())
 }
 
 /// The name of an attachment's container, if the runtime has passed it to the plugins.
 pub fn name(attachment: &Attachment) -> Option<&str> {
-    NAME_KEYS.iter().find_map(|key| argument(attachment, key))
+    NAME_KEYS.iter().find_map(|key| cni_arg(attachment, key))
 }
 
 /// Returns the name of an attachment's container. For Nomad, appends the short allocation id (`web-ae8eb08d`), because
 /// several allocations share one name.
 fn unique_name(attachment: &Attachment) -> Option<String> {
     let name = name(attachment)?;
-    Some(
-        argument(attachment, "NOMAD_ALLOC_ID").map_or_else(|| name.to_owned(), |id| format!("{name}-{}", short_id(id))),
-    )
+    Some(cni_arg(attachment, "NOMAD_ALLOC_ID").map_or_else(|| name.to_owned(), |id| format!("{name}-{}", short_id(id))))
 }
 
 /// Returns the engine's id of an attachment's container, which may differ from `CNI_CONTAINERID`.
 pub fn engine_id(attachment: &Attachment) -> Option<&str> {
-    argument(attachment, ENGINE_ID)
+    cni_arg(attachment, ENGINE_ID)
 }
 
 /// The name of an attachment's container, or of its sandbox.
@@ -84,21 +82,21 @@ pub fn find<'a>(attachments: &'a [Attachment], argument: &str) -> Result<Option<
                 || ids(attachment).any(|id| id == argument)
         })
         .collect();
-    let what = if matching.is_empty() { "an id that begins with" } else { "the name" };
+    let matched_by = if matching.is_empty() { "an id that begins with" } else { "the name" };
     if matching.is_empty() {
         matching.extend(attachments.iter().filter(|attachment| ids(attachment).any(|id| is_prefix_of(argument, id))));
     }
 
     let locator = Locator::default();
-    let (existing, others): (Vec<&Attachment>, Vec<&Attachment>) =
+    let (existing, deleted_or_unknown): (Vec<&Attachment>, Vec<&Attachment>) =
         matching.into_iter().partition(|attachment| locator.netns_state(attachment) == NetnsState::Exists);
-    let candidates = if existing.is_empty() { others } else { existing };
+    let candidates = if existing.is_empty() { deleted_or_unknown } else { existing };
 
     let ids: BTreeSet<&str> =
         candidates.iter().map(|attachment| engine_id(attachment).unwrap_or(&attachment.container_id)).collect();
     if ids.len() > 1 {
         let ids: Vec<&str> = ids.into_iter().collect();
-        return Err(Error::new(Code::InvalidNetns, format!("several containers have {what} {argument}"))
+        return Err(Error::new(Code::InvalidNetns, format!("several containers have {matched_by} {argument}"))
             .with_details(format!("use one of their ids: {}", ids.join(", "))));
     }
     Ok(candidates.into_iter().next())

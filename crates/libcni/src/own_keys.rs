@@ -29,33 +29,33 @@ pub struct OwnKey {
     pub purpose: Purpose,
     /// The value that turns the key's feature off. With this value, it does no harm if another project's plugin ignores
     /// the key.
-    neutral: Option<&'static str>,
+    off_value: Option<&'static str>,
 }
 
 /// All keys that only cnm's plugins have. `tests/tests/reference/own_keys.rs` fails if a key is missing.
 const OWN_KEYS: &[OwnKey] = &[
-    OwnKey::new("bridge", "internal", Safety).unless("false"),
-    OwnKey::new("bridge", "icc", Safety).unless("true"),
+    OwnKey::new("bridge", "internal", Safety).turned_off_by("false"),
+    OwnKey::new("bridge", "icc", Safety).turned_off_by("true"),
     OwnKey::new("bridge", "gatewayModeIPv4", Safety),
     OwnKey::new("bridge", "gatewayModeIPv6", Safety),
     OwnKey::new("bridge", "outboundAddressIPv4", Feature),
     OwnKey::new("bridge", "outboundAddressIPv6", Feature),
     OwnKey::new("bridge", "trustedInterfaces", Feature),
-    OwnKey::new("bridge", "unmanaged", Feature).unless("false"),
+    OwnKey::new("bridge", "unmanaged", Feature).turned_off_by("false"),
     OwnKey::new("bridge", "vrf", Safety),
-    OwnKey::new("dnsname", "internal", Safety).unless("false"),
+    OwnKey::new("dnsname", "internal", Safety).turned_off_by("false"),
     OwnKey::new("firewall", "acceptPublishedPorts", Safety),
     OwnKey::new("host-local", "auxiliaryAddresses", Feature),
-    OwnKey::new("ipvlan", "flag", Safety).unless("bridge"),
+    OwnKey::new("ipvlan", "flag", Safety).turned_off_by("bridge"),
     // The reference plugins ignore `parent`, and would connect the container to the default route's LAN instead.
     OwnKey::new("ipvlan", "parent", Safety),
     OwnKey::new("macvlan", "parent", Safety),
     OwnKey::new("macvlan", "bclim", Feature),
-    OwnKey::new("macvlan", "internal", Safety).unless("false"),
-    OwnKey::new("macvlan", "hostAccess", Feature).unless("false"),
+    OwnKey::new("macvlan", "internal", Safety).turned_off_by("false"),
+    OwnKey::new("macvlan", "hostAccess", Feature).turned_off_by("false"),
     OwnKey::new("macvlan", "hostAddress", Feature),
     OwnKey::new("portmap", "defaultHostIP", Safety),
-    OwnKey::new("portmap", "ingress", Feature).unless("false"),
+    OwnKey::new("portmap", "ingress", Feature).turned_off_by("false"),
     // With this key, `ptp` adds `unreachable` routes that keep packets for pod subnets off the host's default route.
     // Ignoring the key loses only a `Feature`, because cnm's Kubernetes daemon adds the same routes.
     OwnKey::new("ptp", "unreachableSubnetsFile", Feature),
@@ -64,12 +64,12 @@ const OWN_KEYS: &[OwnKey] = &[
 
 impl OwnKey {
     const fn new(plugin: &'static str, name: &'static str, purpose: Purpose) -> Self {
-        Self { plugin, name, purpose, neutral: None }
+        Self { plugin, name, purpose, off_value: None }
     }
 
-    /// Sets the key's neutral value, which turns its feature off. A network with that value does not need cnm's plugin.
-    const fn unless(self, neutral: &'static str) -> Self {
-        Self { neutral: Some(neutral), ..self }
+    /// Sets the value that turns the key's feature off. A network with that value does not need cnm's plugin.
+    const fn turned_off_by(self, off_value: &'static str) -> Self {
+        Self { off_value: Some(off_value), ..self }
     }
 
     /// Whether a plugin's configuration has the key, with a value that needs cnm's plugin.
@@ -77,9 +77,9 @@ impl OwnKey {
         let Ok(Some(node)) = conf.get(self.name) else { return false };
         match node.value() {
             Json::Null => false,
-            Json::Bool(flag) => self.neutral != Some(&flag.to_string()),
+            Json::Bool(flag) => self.off_value != Some(&flag.to_string()),
             Json::Number(_) => true,
-            Json::String(string) => !string.is_empty() && self.neutral != Some(string),
+            Json::String(string) => !string.is_empty() && self.off_value != Some(string),
             Json::Array(items) => !items.is_empty(),
             Json::Object(members) => !members.is_empty(),
         }
@@ -87,19 +87,19 @@ impl OwnKey {
 }
 
 /// Returns the cnm-only keys that a plugin's configuration uses. `kind` is the plugin's `type`.
-pub fn of_plugin(kind: &str, conf: &Node<'_>) -> Vec<OwnKey> {
+pub fn used_by_plugin(kind: &str, conf: &Node<'_>) -> Vec<OwnKey> {
     OWN_KEYS.iter().filter(|key| key.plugin == kind && key.is_used_in(conf)).copied().collect()
 }
 
 /// Returns the cnm-only keys that a network's plugins and IPAM plugins use.
-pub fn of_network(network: &NetworkConfig) -> Vec<OwnKey> {
+pub fn used_by_network(network: &NetworkConfig) -> Vec<OwnKey> {
     let mut keys = Vec::new();
     for plugin in &network.plugins {
-        keys.extend(of_plugin(&plugin.name, &Node::root(&plugin.conf)));
+        keys.extend(used_by_plugin(&plugin.name, &Node::root(&plugin.conf)));
     }
     for ipam in network.plugins.iter().filter_map(Plugin::ipam) {
         if let Some(kind) = ipam.name() {
-            keys.extend(of_plugin(kind, ipam.node()));
+            keys.extend(used_by_plugin(kind, ipam.node()));
         }
     }
     keys

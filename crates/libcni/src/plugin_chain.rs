@@ -38,7 +38,7 @@ impl<'a> PluginChain<'a> {
     /// Prepares the calls of the plugins of `network` for `attachment`.
     ///
     /// # Errors
-    /// Code 1 if the CNI version of the network is unknown.
+    /// [`Code::IncompatibleVersion`] if the CNI version of the network is unknown.
     pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
         // Plugins fail if `CNI_NETNS` names a file that is no network namespace, as after an unmount. Pass an empty
         // `CNI_NETNS` then, which DEL accepts.
@@ -63,12 +63,12 @@ impl<'a> PluginChain<'a> {
         self.runtime.call(command, plugin, request, &self.variables)
     }
 
-    /// Calls the binary `program` instead of the installed `plugin`, with the saved result as `prevResult`.
-    pub fn call_program(&self, command: Command, plugin: &Plugin, program: &Path) -> Result<(), Error> {
+    /// Calls `binary` instead of the installed `plugin`, with the saved result as `prevResult`.
+    pub fn call_binary(&self, command: Command, plugin: &Plugin, binary: &Path) -> Result<(), Error> {
         let request = self.request(plugin, self.saved_result().as_ref()).to_string();
         let variables = self.runtime.variables(command.as_str(), &self.variables);
-        let output = delegate::execute(program, &variables, request.as_bytes());
-        output.map(drop).map_err(|error| error.context(program.display()))
+        let output = delegate::execute(binary, &variables, request.as_bytes());
+        output.map(drop).map_err(|error| error.context(binary.display()))
     }
 
     /// Returns the JSON for a plugin's stdin, with `prevResult` and `runtimeConfig`.
@@ -129,7 +129,7 @@ impl<'a> PluginChain<'a> {
         let mut result = None;
         for (index, plugin) in self.network.plugins.iter().enumerate() {
             let added = self.send(Command::Add.as_str(), plugin, &self.add_request(plugin, result.as_ref()));
-            match added.and_then(|stdout| self.parse_answer(plugin, &stdout)) {
+            match added.and_then(|stdout| self.parse_add_output(plugin, &stdout)) {
                 Ok(next) => result = Some(next),
                 // Skip DEL: the interface existed before this ADD, and some plugins would delete it. A plugin whose ADD
                 // fails has to clean up after itself anyway.
@@ -138,7 +138,7 @@ impl<'a> PluginChain<'a> {
                 }
                 Err(error) => {
                     let mut del_errors = self.del(&self.network.plugins[..=index], result.as_ref());
-                    del_errors.retain(|del_error| !repeats_refusal(&error, del_error));
+                    del_errors.retain(|del_error| !is_same_config_error(&error, del_error));
                     return Err(with_del_errors(error, &del_errors));
                 }
             }
@@ -161,7 +161,8 @@ impl<'a> PluginChain<'a> {
     /// Calls CHECK of all plugins. Returns `false` without a call if the network has `disableCheck`.
     ///
     /// # Errors
-    /// The first error of a plugin. Code 1 if the CNI version of the network does not have CHECK.
+    /// The first error of a plugin. [`Code::IncompatibleVersion`] if the CNI version of the network does not have
+    /// CHECK.
     pub fn check(&self) -> Result<bool, Error> {
         let name = &self.network.name;
         let version = self.version;
@@ -192,11 +193,11 @@ impl<'a> PluginChain<'a> {
     }
 
     /// Parses the result that a plugin has printed for ADD. Adds `cniVersion` if it is missing.
-    fn parse_answer(&self, plugin: &Plugin, stdout: &[u8]) -> Result<Object, Error> {
+    fn parse_add_output(&self, plugin: &Plugin, stdout: &[u8]) -> Result<Object, Error> {
         let parse = || {
-            let answer: Option<Object> = serde_json::from_slice(stdout)
+            let output: Option<Object> = serde_json::from_slice(stdout)
                 .map_err(|error| Error::new(Code::Decoding, format!("not a JSON object: {error}")))?;
-            let mut result = answer.unwrap_or_default();
+            let mut result = output.unwrap_or_default();
             result.entry("cniVersion").or_insert_with(|| json!(self.version.as_str()));
             parse_result(&result, self.version)?;
             Ok(result)
@@ -293,15 +294,15 @@ pub fn join_errors(errors: &[Error]) -> Error {
 
 /// Whether the DEL after a failed ADD has failed with the same configuration error as that ADD. The plugin has then
 /// created nothing, so DEL's error need not be reported.
-fn repeats_refusal(add_error: &Error, del_error: &Error) -> bool {
-    // Recognise a misspelt IPAM type by its message: that error has only the generic code 999, as in the reference
-    // plugins.
-    let is_refusal = add_error.msg.contains("failed to find plugin")
+fn is_same_config_error(add_error: &Error, del_error: &Error) -> bool {
+    // Recognise a misspelt IPAM type by its message: that error has only the generic `Code::Internal`, as in the
+    // reference plugins.
+    let is_config_error = add_error.msg.contains("failed to find plugin")
         || matches!(
             add_error.code,
             Code::InvalidConfig | Code::Decoding | Code::IncompatibleVersion | Code::UnsupportedField
         );
-    is_refusal && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
+    is_config_error && del_error.msg == add_error.msg.replacen("(ADD)", "(DEL)", 1)
 }
 
 /// Adds the errors of DEL to the details of the error of ADD.

@@ -26,14 +26,14 @@ pub const UNIQUE_PLUGIN: &str = "vxlan-overlay";
 #[derive(Debug)]
 pub struct IgnoredKeys {
     /// The plugin's binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// The keys that the plugin would ignore. Never empty.
     pub keys: Vec<OwnKey>,
 }
 
 impl fmt::Display for IgnoredKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not cnm's plugin, and ignores {}", self.program.display(), own_keys::join_names(&self.keys))
+        write!(f, "{} is not cnm's plugin, and ignores {}", self.binary.display(), own_keys::join_names(&self.keys))
     }
 }
 
@@ -69,28 +69,29 @@ impl Runtime {
     /// Returns `CNI_PATH` with cnm's plugin directory moved before the first directory that shadows a needed plugin.
     /// Returns `None` if the network does not need cnm's plugins, or if they are missing or not shadowed.
     fn reorder_path(&self, network: &NetworkConfig) -> Option<String> {
-        let mut names: BTreeSet<&str> = own_keys::of_network(network).iter().map(|key| key.plugin).collect();
+        let mut plugin_names: BTreeSet<&str> =
+            own_keys::used_by_network(network).iter().map(|key| key.plugin).collect();
         if network.main_plugin().kind() == PluginKind::Overlay {
-            names.insert(UNIQUE_PLUGIN);
+            plugin_names.insert(UNIQUE_PLUGIN);
         }
-        if names.is_empty() {
+        if plugin_names.is_empty() {
             return None;
         }
 
         let mut directories: Vec<&str> = self.path.split(':').filter(|directory| !directory.is_empty()).collect();
-        let own_index = directories
-            .iter()
-            .position(|directory| names.iter().all(|name| self.is_own_program(&Path::new(directory).join(name))))?;
+        let own_index = directories.iter().position(|directory| {
+            plugin_names.iter().all(|name| self.is_own_plugin_binary(&Path::new(directory).join(name)))
+        })?;
 
         // Another project's IPAM plugin must not shadow cnm's either.
         if let Some(ipam) = network.ipam()
             && let Some(name) = ipam.name()
         {
-            names.insert(name);
+            plugin_names.insert(name);
         }
         let shadowing_index = directories[..own_index]
             .iter()
-            .position(|directory| names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
+            .position(|directory| plugin_names.iter().any(|name| Path::new(directory).join(name).is_file()))?;
 
         let own_directory = directories.remove(own_index);
         directories.insert(shadowing_index, own_directory);
@@ -101,9 +102,9 @@ impl Runtime {
     /// same name comes first in `CNI_PATH`.
     pub fn find_ignored_keys(&self, network: &NetworkConfig) -> Vec<IgnoredKeys> {
         let mut ignored = Vec::new();
-        for keys in own_keys::of_network(network).chunk_by(|key, next| key.plugin == next.plugin) {
-            if let Some(program) = self.find_foreign_plugin(keys[0].plugin) {
-                ignored.push(IgnoredKeys { program, keys: keys.to_vec() });
+        for keys in own_keys::used_by_network(network).chunk_by(|key, next| key.plugin == next.plugin) {
+            if let Some(binary) = self.find_foreign_plugin(keys[0].plugin) {
+                ignored.push(IgnoredKeys { binary, keys: keys.to_vec() });
             }
         }
         ignored
@@ -113,7 +114,8 @@ impl Runtime {
     /// would ignore the key.
     ///
     /// # Errors
-    /// If a key would be ignored. The code is 999, as for a missing plugin, because the configuration itself is valid.
+    /// If a key would be ignored. The error has `Code::Internal`, as for a missing plugin, because the configuration
+    /// itself is valid.
     pub fn refuse_ignored_keys(&self, network: &NetworkConfig) -> Result<(), Error> {
         let ignored: Vec<String> = self.find_ignored_keys(network).iter().map(ToString::to_string).collect();
         if ignored.is_empty() {
@@ -132,18 +134,18 @@ impl Runtime {
 
     /// The first plugin with this name in `CNI_PATH`, if it is another project's plugin.
     pub fn find_foreign_plugin(&self, name: &str) -> Option<PathBuf> {
-        delegate::find(&self.path, name).ok().filter(|program| !self.is_own_program(program))
+        delegate::find(&self.path, name).ok().filter(|binary| !self.is_own_plugin_binary(binary))
     }
 
     /// Whether a file is one of cnm's plugins.
-    fn is_own_program(&self, program: &Path) -> bool {
-        let Ok(metadata) = program.metadata() else { return false };
+    fn is_own_plugin_binary(&self, binary: &Path) -> bool {
+        let Ok(metadata) = binary.metadata() else { return false };
         // Only cnm has the plugin `vxlan-overlay`, and all of cnm's plugins are copies or links of one binary. So a
         // file is cnm's if it has the same size and modification time as the `vxlan-overlay` next to it. The slower
         // fallback executes the plugin to list its configuration keys, which only cnm's plugins can do.
-        let unique = program.with_file_name(UNIQUE_PLUGIN).metadata();
+        let unique = binary.with_file_name(UNIQUE_PLUGIN).metadata();
         let is_copy = unique.is_ok_and(|unique| copy_identity(&unique) == copy_identity(&metadata));
-        is_copy || self.keys_of_program(program).is_some()
+        is_copy || self.supported_keys_of_binary(binary).is_some()
     }
 }
 

@@ -20,10 +20,10 @@ use crate::plugin_kind::PluginKind;
 
 /// The directory with a file for each network whose `acceptPublishedPorts` was changed while containers ran. The file
 /// holds the last applied value, which stays in force if the network's configuration file becomes unreadable.
-pub const APPLIED_VALUES: &str = "/run/cnm-published-ports";
+pub const APPLIED_VALUES_DIRECTORY: &str = "/run/cnm-published-ports";
 
 /// Returns a network's `acceptPublishedPorts`, or `None` if the key is not set.
-pub fn setting_of(network: &NetworkConfig) -> Option<Json> {
+pub fn accept_published_ports_of(network: &NetworkConfig) -> Option<Json> {
     let firewall = network.plugin(PluginKind::Firewall)?;
     Some(Node::root(&firewall.conf).get(ACCEPT_PUBLISHED_PORTS).ok()??.value().clone())
 }
@@ -62,7 +62,7 @@ impl CurrentNetworks {
         let files = self.files.get_or_insert_with(|| read_directory(directory).unwrap_or_default());
         let file = files.networks.iter().find(|file| !file.is_built_in() && is_same_network(file, network));
         let (value, certainty) = match file {
-            Some(file) => (setting_of(file), Certainty::Current),
+            Some(file) => (accept_published_ports_of(file), Certainty::Current),
             None => (self.last_known_value(network, directory, cache), Certainty::MayBeOutdated),
         };
 
@@ -80,42 +80,43 @@ impl CurrentNetworks {
         let saved = self.saved.entry(network.name.clone());
         let saved = saved.or_insert_with_key(|name| read_saved(name, directory, cache));
         let Some(newest) = saved.iter().find(|saved| is_same_network(&saved.network, network)) else {
-            return setting_of(network);
+            return accept_published_ports_of(network);
         };
 
-        let record = record_path(network);
-        let applied_at = fs::metadata(&record).and_then(|metadata| metadata.modified()).ok();
+        let applied_file = applied_value_path(network);
+        let applied_at = fs::metadata(&applied_file).and_then(|metadata| metadata.modified()).ok();
         if applied_at <= newest.saved_at {
-            return setting_of(&newest.network);
+            return accept_published_ports_of(&newest.network);
         }
         // Treat a damaged file as `"acceptPublishedPorts": false`, which opens no port.
-        match fs::read_to_string(&record).unwrap_or_default().trim() {
+        match fs::read_to_string(&applied_file).unwrap_or_default().trim() {
             "null" => None,
             text => Some(Json::Bool(text == "true")),
         }
     }
 }
 
-/// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES`].
+/// Saves the value of `acceptPublishedPorts` that a repair has applied, in a file in [`APPLIED_VALUES_DIRECTORY`].
 ///
 /// `saved_value` is the value from the repaired container's ADD. The file is written if the two values differ, or if
 /// the file already exists.
 pub(crate) fn record_applied_value(network: &NetworkConfig, saved_value: Option<&Json>) {
-    let value = setting_of(network);
-    let record = record_path(network);
-    if value.as_ref() == saved_value && !record.exists() {
+    let value = accept_published_ports_of(network);
+    let applied_file = applied_value_path(network);
+    if value.as_ref() == saved_value && !applied_file.exists() {
         return;
     }
     let content = value.unwrap_or(Json::Null).pretty();
     // Use a unique temporary name: several threads and processes may repair containers of the same network.
-    let temporary = Path::new(APPLIED_VALUES).join(format!(".{}-{:?}", process::id(), thread::current().id()));
+    let temporary =
+        Path::new(APPLIED_VALUES_DIRECTORY).join(format!(".{}-{:?}", process::id(), thread::current().id()));
     // Ignore errors: a full or read-only /run must not stop the repair.
-    let _ = file::replace(&record, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
+    let _ = file::replace(&applied_file, &temporary, content.as_bytes(), Access::Public, Durability::Volatile);
 }
 
-fn record_path(network: &NetworkConfig) -> PathBuf {
+fn applied_value_path(network: &NetworkConfig) -> PathBuf {
     let name = format!("{}@{}", network.name, network.bridge_name().unwrap_or_default());
-    Path::new(APPLIED_VALUES).join(name.replace('/', "_"))
+    Path::new(APPLIED_VALUES_DIRECTORY).join(name.replace('/', "_"))
 }
 
 /// Returns the configurations with which a network's containers were connected, the newest first.

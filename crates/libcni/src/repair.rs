@@ -16,7 +16,7 @@ use crate::configuration::{NetworkConfig, Plugin};
 use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_kind::PluginKind;
-use crate::published_ports::{Certainty, record_applied_value, setting_of};
+use crate::published_ports::{Certainty, accept_published_ports_of, record_applied_value};
 use crate::runtime::Runtime;
 
 /// Selects what a repair checks, and when it calls a plugin's REPAIR command.
@@ -58,7 +58,7 @@ pub fn repair(
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     // Remember the attachment's file, to detect a concurrent DEL or ADD further down.
-    let saved = runtime.cache.read_again(attachment);
+    let attachment_before = runtime.cache.read_again(attachment);
     let endpoint = locator.locate(attachment);
     let mode = match (endpoint.netns_state, endpoint.link_state) {
         (NetnsState::Deleted, _) => return Err(Error::new(Code::InvalidNetns, "its network namespace was deleted")),
@@ -86,7 +86,8 @@ pub fn repair(
     // check only the host's side. Otherwise skip the container.
     let is_renamed = endpoint.is_renamed(&attachment.ifname);
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
-    if is_renamed && !matches!((endpoint.link_state, &endpoint.link), (LinkState::Marked, Some((Netns::Host, _)))) {
+    let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
+    if is_renamed && !is_cnm_veth {
         report.not_checked = Some("it has renamed its interface".into());
     }
     if report.not_checked.is_some() {
@@ -96,11 +97,11 @@ pub fn repair(
     // `acceptPublishedPorts` makes the plugin `firewall` add accept rules for published ports to firewalls like ufw.
     // `network` has the value from the time of ADD. Take the value from the current configuration file instead:
     // the key applies to the whole network, so repairing with the old value would undo the administrator's change.
-    let saved_value = setting_of(&network);
-    let certainty = runtime.update_published_ports(&mut network);
+    let accept_ports_at_add = accept_published_ports_of(&network);
+    let certainty = runtime.refresh_accept_published_ports(&mut network);
     if certainty == Certainty::Current && mode != RepairMode::DryRun {
         // Save the value, so that it stays in force if the network's file becomes unreadable.
-        record_applied_value(&network, saved_value.as_ref());
+        record_applied_value(&network, accept_ports_at_add.as_ref());
     }
     put_firewall_before_portmap(&mut network);
 
@@ -110,7 +111,7 @@ pub fn repair(
     // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
     // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin like
     // `none`, there is no interface to find (`NotNeeded`).
-    let is_proved = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
+    let is_netns_certain = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
     for plugin in &network.plugins {
@@ -126,17 +127,18 @@ pub fn repair(
         }
 
         let mut request = chain.request(plugin, result.as_ref());
-        let is_own = runtime.is_own_plugin(&plugin.name);
+        let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
         // Skip these plugins:
         // - cnm's plugins, if another project's plugin has connected the container.
         // - Another project's plugin that would call a third-party IPAM plugin. A repair must not cause such a call.
         // - All plugins, if `netns` is empty. The namespace path saved at ADD may then belong to another container.
-        let is_skipped = if is_own { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
+        let is_skipped =
+            if is_cnm_plugin { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
         if is_skipped || endpoint.netns.is_empty() {
             report.not_checked = Some(reason_for_foreign(attachment).into());
             continue;
         }
-        if is_own {
+        if is_cnm_plugin {
             // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
             // container's namespace.
             request[OWN_IPAM_ONLY] = true.into();
@@ -148,23 +150,23 @@ pub fn repair(
         let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
         // If the network's file is missing or invalid, cnm cannot tell whether the administrator has turned
         // `acceptPublishedPorts` off since ADD. So skip the repair if CHECK succeeds with the setting turned off.
-        let is_uncertain = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
-        if difference.is_some() && is_uncertain && is_intact_with_closed_ports(&chain, plugin, &request) {
+        let may_setting_be_outdated = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
+        if difference.is_some() && may_setting_be_outdated && is_intact_with_closed_ports(&chain, plugin, &request) {
             continue;
         }
         if mode == RepairMode::DryRun {
             report.differences.extend(difference);
-        } else if !is_proved {
+        } else if !is_netns_certain {
             report.errors.extend(difference);
-        } else if !is_own {
+        } else if !is_cnm_plugin {
             report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));
         } else if difference.is_some() || mode == RepairMode::Everything {
             if lock.is_none() {
                 // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores. DEL
                 // may also have run before the lock was taken, so check again that the attachment is unchanged.
                 lock = Some(lock_endpoint(&attachment.owner())?);
-                let is_same = locator.locate(attachment).link_state == endpoint.link_state;
-                if !is_same || runtime.cache.read_again(attachment) != saved {
+                let has_same_link_state = locator.locate(attachment).link_state == endpoint.link_state;
+                if !has_same_link_state || runtime.cache.read_again(attachment) != attachment_before {
                     return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
                 }
             }

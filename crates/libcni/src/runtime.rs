@@ -128,8 +128,8 @@ impl Runtime {
     }
 
     /// Whether a plugin of this type is installed.
-    pub fn has_plugin(&self, kind: &str) -> bool {
-        delegate::find(&self.path, kind).is_ok()
+    pub fn has_plugin(&self, plugin_name: &str) -> bool {
+        delegate::find(&self.path, plugin_name).is_ok()
     }
 
     /// Executes a plugin and returns its stdout. `command` is the name of a [`cni::Command`], or cnm's extension
@@ -175,17 +175,17 @@ impl Runtime {
     }
 
     /// Whether the installed plugin of this type is cnm's. Only cnm's plugins can list their configuration keys.
-    pub fn is_own_plugin(&self, kind: &str) -> bool {
-        self.keys_of(kind).is_some()
+    pub fn is_own_plugin(&self, plugin_name: &str) -> bool {
+        self.supported_keys(plugin_name).is_some()
     }
 
     /// The configuration keys that a plugin supports, or `None` if it does not list them. The reference plugins do not.
-    pub fn keys_of(&self, kind: &str) -> Option<Vec<String>> {
-        self.keys_of_program(&delegate::find(&self.path, kind).ok()?)
+    pub fn supported_keys(&self, plugin_name: &str) -> Option<Vec<String>> {
+        self.supported_keys_of_binary(&delegate::find(&self.path, plugin_name).ok()?)
     }
 
     /// The configuration keys that a plugin's binary supports, or `None` if it does not list them.
-    pub(crate) fn keys_of_program(&self, program: &Path) -> Option<Vec<String>> {
+    pub(crate) fn supported_keys_of_binary(&self, program: &Path) -> Option<Vec<String>> {
         let Some(mut batch) = self.batch() else { return delegate::ask_for_keys(program) };
         batch.keys.entry(program.to_owned()).or_insert_with(|| delegate::ask_for_keys(program)).clone()
     }
@@ -194,10 +194,10 @@ impl Runtime {
     /// `network`, a configuration that was saved at ADD.
     ///
     /// If the file cannot be read, uses the last known value and returns `Certainty::MayBeOutdated`.
-    pub fn update_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
+    pub fn refresh_accept_published_ports(&self, network: &mut NetworkConfig) -> Certainty {
         match self.batch() {
             Some(mut batch) => batch.networks.update(network, &self.config_dir, &self.cache),
-            None => self.batched().update_published_ports(network),
+            None => self.batched().refresh_accept_published_ports(network),
         }
     }
 
@@ -248,7 +248,7 @@ impl Runtime {
 /// network first.
 ///
 /// # Errors
-/// Code 11 (try again later) if another command has the lock for too long.
+/// [`Code::TryAgain`] if another command has the lock for too long.
 pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
     lock::lock_network(name, mode).map_err(|error| Error::new(Code::TryAgain, error.to_string()))
 }
@@ -279,6 +279,9 @@ fn default_path() -> String {
     let program = std::env::current_exe().ok();
     // Recognise a plugin directory by `host-local`. Names like `host` and `bridge` would also match unrelated programs
     // in /usr/bin.
-    let own = program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
-    own.and_then(Path::to_str).map_or_else(|| PLUGINS.to_owned(), |own| format!("{own}:{PLUGINS}"))
+    let cnm_directory =
+        program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
+    cnm_directory
+        .and_then(Path::to_str)
+        .map_or_else(|| PLUGINS.to_owned(), |cnm_directory| format!("{cnm_directory}:{PLUGINS}"))
 }

@@ -23,7 +23,7 @@ impl Sandbox {
     /// Reads an argument: a path if it contains a slash, otherwise a name.
     ///
     /// # Errors
-    /// Code 8 if the argument is neither a path nor a valid name.
+    /// [`Code::InvalidNetns`] if the argument is neither a path nor a valid name.
     pub fn from_argument(argument: &str) -> Result<Self, Error> {
         let path = if argument.contains('/') {
             let directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
@@ -57,7 +57,7 @@ impl Sandbox {
     /// Whether the sandbox has an interface with this name.
     ///
     /// # Errors
-    /// Code 8 if the sandbox's path is not a network namespace.
+    /// [`Code::InvalidNetns`] if the sandbox's path is not a network namespace.
     pub fn has_interface(&self, name: &str) -> Result<bool, Error> {
         let link = self.open()?.link(Netns::Sandbox, &LinkName::Name(name.to_owned()));
         Ok(link.map_err(|error| self.kernel_error(&error))?.is_some())
@@ -66,7 +66,7 @@ impl Sandbox {
     /// Returns the first of `{prefix}0`, `{prefix}1`, … that no interface in the sandbox uses.
     ///
     /// # Errors
-    /// Code 8 if the sandbox's path is not a network namespace.
+    /// [`Code::InvalidNetns`] if the sandbox's path is not a network namespace.
     pub fn free_ifname(&self, prefix: &str) -> Result<String, Error> {
         let mut number = 0;
         while self.has_interface(&format!("{prefix}{number}"))? {
@@ -78,7 +78,7 @@ impl Sandbox {
     /// Opens the sandbox's network namespace for reading and changing its links, addresses and routes.
     ///
     /// # Errors
-    /// Code 8 if the sandbox's path is not a network namespace.
+    /// [`Code::InvalidNetns`] if the sandbox's path is not a network namespace.
     pub fn open(&self) -> Result<Linux, Error> {
         // Accept the host's own network namespace, because the plugin `host` needs it. The other plugins refuse that
         // namespace themselves.
@@ -120,7 +120,7 @@ impl Sandbox {
 /// disconnects it. Returns `None` if there is no network namespace.
 ///
 /// # Errors
-/// Code 11 if another process holds the lock for too long.
+/// [`Code::TryAgain`] if another process holds the lock for too long.
 pub fn lock(path: &str) -> Result<Option<File>, Error> {
     let path = Path::new(path);
     if !named_netns::is_namespace(path) {

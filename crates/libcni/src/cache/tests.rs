@@ -55,9 +55,9 @@ fn invalid_files_are_listed_separately() {
     cache.write(&attachment()).unwrap();
     let corrupt = [("half", &LIBCNI_FILE[..99]), ("empty", ""), ("old", r#"{"cniVersion":"0.4.0"}"#), ("list", "[]")];
     for (name, text) in corrupt {
-        fs::write(cache.results().join(name), text).unwrap();
+        fs::write(cache.default_result_directory().join(name), text).unwrap();
     }
-    fs::create_dir(cache.results().join("directory")).unwrap();
+    fs::create_dir(cache.default_result_directory().join("directory")).unwrap();
     let content = cache.read().unwrap();
     assert_eq!(content.attachments, [attachment()]);
     assert_eq!(content.invalid_files.len(), 5);

@@ -7,8 +7,8 @@
 //!
 //! A link that cnm has created carries a mark: a name or alias that identifies the attachment. It is not an fwmark.
 
+mod expected_link;
 mod namespace;
-mod traces;
 
 use std::collections::HashSet;
 use std::fs;
@@ -22,8 +22,8 @@ use serde_json::Value;
 use system::file::file_names;
 
 use crate::cache::{Attachment, START_TIMEOUT, STARTING_UNTIL, unix_time};
-use namespace::Namespace;
-use traces::Traces;
+use expected_link::ExpectedLink;
+use namespace::NetnsSnapshot;
 
 /// Whether the network namespace of an attachment exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,9 +80,9 @@ pub struct Endpoint {
 /// new container.
 #[derive(Debug, Default)]
 pub struct Locator {
-    namespaces: OnceLock<Vec<Namespace>>,
+    namespaces: OnceLock<Vec<NetnsSnapshot>>,
     /// The nsids of the network namespaces that are alive, rather than being deleted. `None` if they are unknown.
-    live_ids: OnceLock<Option<HashSet<i32>>>,
+    live_nsids: OnceLock<Option<HashSet<i32>>>,
 }
 
 impl Locator {
@@ -108,8 +108,8 @@ impl Locator {
 
     /// Finds the network namespace and the link of a saved attachment.
     pub fn locate(&self, attachment: &Attachment) -> Endpoint {
-        let saved = Sandbox::open(&attachment.netns);
-        let netns_state = match &saved {
+        let at_saved_path = Sandbox::open(&attachment.netns);
+        let netns_state = match &at_saved_path {
             Err(SandboxError::Missing | SandboxError::NotANetns) if is_starting(attachment) => NetnsState::Unknown,
             Err(SandboxError::Missing | SandboxError::NotANetns) => NetnsState::Deleted,
             _ => NetnsState::Exists,
@@ -125,56 +125,58 @@ impl Locator {
 
         // Stop here if the container is still starting, ADD has not saved a result yet, or the namespace is unreadable.
         // The link is then reported as `Foreign`, like another project's link, so that callers leave it alone.
-        let is_unreadable = matches!(saved, Err(SandboxError::Unreadable(_)));
+        let is_unreadable = matches!(at_saved_path, Err(SandboxError::Unreadable(_)));
         if netns_state == NetnsState::Unknown || attachment.result.is_none() || is_unreadable {
             return unexamined;
         }
-        self.examine(attachment, saved.ok(), unexamined.clone()).unwrap_or(unexamined)
+        self.examine(attachment, at_saved_path.ok(), unexamined.clone()).unwrap_or(unexamined)
     }
 
     /// Searches for an attachment's link, first on the host and then in the containers' namespaces, and updates
-    /// `endpoint`. `saved` is the namespace to which the path `attachment.netns` leads now.
+    /// `endpoint`. `at_saved_path` is the namespace to which the path `attachment.netns` leads now.
     fn examine(
         &self,
         attachment: &Attachment,
-        saved: Option<Sandbox>,
+        at_saved_path: Option<Sandbox>,
         endpoint: Endpoint,
     ) -> Result<Endpoint, KernelError> {
-        let kernel = &mut Linux::open(saved)?;
+        let kernel = &mut Linux::open(at_saved_path)?;
         if let Some(veth) = find_veth(kernel, attachment)? {
             return self.examine_veth(kernel, attachment, veth, endpoint);
         }
-        // `Traces` holds what the saved attachment says about its link, such as whether it was a veth.
-        let traces = Traces::of(attachment);
-        if traces.needs_no_link {
+        let expected_link = ExpectedLink::from_attachment(attachment);
+        if expected_link.needs_no_link {
             return Ok(Endpoint { link_state: LinkState::NotNeeded, ..endpoint });
         }
 
-        let saved = kernel.has_sandbox().then(|| Namespace::of(&attachment.netns, kernel)).transpose()?;
+        let at_saved_path =
+            kernel.has_sandbox().then(|| NetnsSnapshot::read_sandbox(&attachment.netns, kernel)).transpose()?;
         // A link like a macvlan has no peer on the host. Search the sandboxes for a link whose name or alias identifies
         // the attachment.
-        if !traces.had_veth {
-            let in_saved_netns = saved.as_ref().and_then(|namespace| traces.find_marked(namespace));
-            if let Some(marked) = in_saved_netns.or_else(|| self.search(|namespace| traces.find_marked(namespace))) {
+        if !expected_link.had_veth {
+            let in_saved_netns = at_saved_path.as_ref().and_then(|namespace| expected_link.find_marked(namespace));
+            if let Some(marked) =
+                in_saved_netns.or_else(|| self.search(|namespace| expected_link.find_marked(namespace)))
+            {
                 return Ok(marked);
             }
         }
         // No link has a name or alias that identifies the attachment. So search `attachment.netns` for a link that
         // resembles ADD's saved result, for example by its MAC and IP addresses.
-        if let Some(namespace) = &saved
-            && let Some(unmarked) = traces.find_unmarked(kernel, namespace)?
+        if let Some(namespace) = &at_saved_path
+            && let Some(unmarked) = expected_link.find_unmarked(kernel, namespace)?
         {
             return Ok(unmarked);
         }
-        // The link is "hidden" if `attachment.netns` does not lead to it, for example because the container has moved
-        // it. So look for a link with the saved MAC address in the namespaces of all processes. A veth needs no such
-        // search: wherever the container's end is, `find_veth` would have found the host's end.
-        if !traces.had_veth
-            && let Some(hidden) = self.search(|namespace| traces.find_hidden(namespace))
+        // `attachment.netns` may not lead to the link, for example because the container has moved it. So look for a
+        // link with the saved MAC address in the namespaces of all processes. A veth needs no such search: wherever the
+        // container's end is, `find_veth` would have found the host's end.
+        if !expected_link.had_veth
+            && let Some(relocated) = self.search(|namespace| expected_link.find_relocated(namespace))
         {
-            return Ok(hidden);
+            return Ok(relocated);
         }
-        Ok(traces.without_link(saved.as_ref(), endpoint))
+        Ok(expected_link.record_missing_link(at_saved_path.as_ref(), endpoint))
     }
 
     /// Updates `endpoint` from the host's end of its veth pair, whose peer identifies the container's namespace.
@@ -186,14 +188,14 @@ impl Locator {
         mut endpoint: Endpoint,
     ) -> Result<Endpoint, KernelError> {
         // For a veth, `parent_netns` is the nsid of the namespace that contains the peer.
-        let id = veth.parent_netns;
+        let nsid = veth.parent_netns;
         endpoint.link_state = state_of_veth(&veth, attachment);
-        endpoint.netns_id = id;
+        endpoint.netns_id = nsid;
         endpoint.is_in_use = true;
 
-        let is_peer_at_saved_path = kernel.has_sandbox() && id.is_some() && kernel.sandbox_id()? == id;
+        let is_peer_at_saved_path = kernel.has_sandbox() && nsid.is_some() && kernel.sandbox_id()? == nsid;
         if !is_peer_at_saved_path {
-            if let Some(path) = self.find_by_id(id) {
+            if let Some(path) = self.find_path_by_nsid(nsid) {
                 endpoint.netns_state = NetnsState::Exists;
                 endpoint.netns = path.to_owned();
             } else if !kernel.has_sandbox() || is_path_of_process(&attachment.netns) {
@@ -201,7 +203,7 @@ impl Locator {
                 // belongs to a reused PID. Only an open file descriptor or another bind mount can still keep that
                 // namespace alive.
                 endpoint.forget_netns();
-                endpoint.is_in_use = id.is_none_or(|id| self.is_live(kernel, id));
+                endpoint.is_in_use = nsid.is_none_or(|nsid| self.is_live(kernel, nsid));
             } else if endpoint.link_state == LinkState::Marked {
                 // The named namespace at `attachment.netns` still exists, but the veth's peer has left it.
                 endpoint.link_state = LinkState::Moved;
@@ -222,25 +224,25 @@ impl Locator {
             });
             (searched.ok()? != SearchResult::Unknown).then_some(ids)
         };
-        self.live_ids.get_or_init(list).as_ref().is_none_or(|ids| ids.contains(&id))
+        self.live_nsids.get_or_init(list).as_ref().is_none_or(|ids| ids.contains(&id))
     }
 
     /// Returns `/proc/PID/ns/net` of a process in the namespace with this nsid.
-    fn find_by_id(&self, id: Option<i32>) -> Option<&str> {
+    fn find_path_by_nsid(&self, id: Option<i32>) -> Option<&str> {
         let listed = self.namespaces().iter().find(|namespace| id.is_some() && namespace.id == id)?;
         // Read the namespace again: the process may have exited since the list was cached.
-        (Namespace::read(&listed.path)?.id == id).then_some(&listed.path)
+        (NetnsSnapshot::read(&listed.path)?.id == id).then_some(&listed.path)
     }
 
     /// Calls `find` for the namespaces of all processes, and returns the first endpoint that it finds.
-    fn search(&self, find: impl Fn(&Namespace) -> Option<Endpoint>) -> Option<Endpoint> {
+    fn search(&self, find: impl Fn(&NetnsSnapshot) -> Option<Endpoint>) -> Option<Endpoint> {
         let listed = self.namespaces().iter().find(|namespace| find(namespace).is_some())?;
         // Read the namespace again: DEL may have deleted the link since the list was cached.
-        find(&Namespace::read(&listed.path)?)
+        find(&NetnsSnapshot::read(&listed.path)?)
     }
 
     /// Returns the cached network namespaces of all processes. Each namespace is listed once, under its lowest PID.
-    fn namespaces(&self) -> &[Namespace] {
+    fn namespaces(&self) -> &[NetnsSnapshot] {
         self.namespaces.get_or_init(|| {
             let names = file_names(Path::new("/proc")).unwrap_or_default();
             let mut processes: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
@@ -249,7 +251,7 @@ impl Locator {
             let mut inodes = HashSet::new();
             let paths = processes.into_iter().map(|process| format!("/proc/{process}/ns/net"));
             let distinct = paths.filter(|path| fs::metadata(path).is_ok_and(|file| inodes.insert(file.ino())));
-            distinct.filter_map(|path| Namespace::read(&path)).collect()
+            distinct.filter_map(|path| NetnsSnapshot::read(&path)).collect()
         })
     }
 }
@@ -287,12 +289,10 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
     // First try the name that cnm derives from the attachment, because results before CNI 0.3.0 list no interfaces.
     let cnm_name = attachment.owner().host_link();
     for name in [cnm_name.as_str()].into_iter().chain(recorded_veths(attachment).filter(|name| *name != cnm_name)) {
-        let link = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))?;
-        if link
-            .as_ref()
-            .is_some_and(|link| link.kind == LinkKind::Veth && (name == cnm_name || link.parent_netns.is_some()))
-        {
-            return Ok(link);
+        let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name.to_owned()))? else { continue };
+        let has_peer_in_other_netns = link.parent_netns.is_some();
+        if link.kind == LinkKind::Veth && (name == cnm_name || has_peer_in_other_netns) {
+            return Ok(Some(link));
         }
     }
     Ok(None)
@@ -336,7 +336,7 @@ pub fn is_path_of_process(path: &str) -> bool {
 /// has not passed.
 fn is_starting(attachment: &Attachment) -> bool {
     // Ignore a deadline more than `START_TIMEOUT` ahead: it was saved before the clock jumped back, as after a reboot.
-    let soon = unix_time() + 1..=unix_time() + START_TIMEOUT.as_secs();
-    let until = attachment.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
-    attachment.netns.is_empty() || until.is_some_and(|until| soon.contains(&until))
+    let plausible_deadlines = unix_time() + 1..=unix_time() + START_TIMEOUT.as_secs();
+    let deadline = attachment.capabilities.get(STARTING_UNTIL).and_then(Value::as_u64);
+    attachment.netns.is_empty() || deadline.is_some_and(|deadline| plausible_deadlines.contains(&deadline))
 }

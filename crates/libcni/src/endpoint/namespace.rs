@@ -8,7 +8,7 @@ use super::{Endpoint, LinkState, NetnsState};
 
 /// A snapshot of the links and addresses in a network namespace other than the host's.
 #[derive(Debug)]
-pub(super) struct Namespace {
+pub(super) struct NetnsSnapshot {
     pub(super) path: String,
     /// The namespace's id (nsid) as seen from the host, if one is assigned.
     pub(super) id: Option<i32>,
@@ -17,13 +17,13 @@ pub(super) struct Namespace {
     pub(super) addresses: Vec<(u32, IpNet)>,
 }
 
-impl Namespace {
+impl NetnsSnapshot {
     pub(super) fn read(path: &str) -> Option<Self> {
-        Self::of(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
+        Self::read_sandbox(path, &mut Linux::open(Some(Sandbox::open(path).ok()?)).ok()?).ok()
     }
 
     /// Reads the sandbox that `kernel` has opened. `path` is that sandbox's path.
-    pub(super) fn of(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
+    pub(super) fn read_sandbox(path: &str, kernel: &mut Linux) -> Result<Self, KernelError> {
         // The bridge index 0 selects all links.
         let links = kernel.links(Netns::Sandbox, 0)?;
         let addresses = kernel.all_addresses(Netns::Sandbox)?;

@@ -90,7 +90,7 @@ impl<'a> DriverConf<'a> {
         self.0.flag("ipMasq")
     }
 
-    /// The gateway mode of an address family.
+    /// The gateway mode of an address family, or `None` if the configuration sets none.
     pub fn gateway_mode(&self, family: Family) -> Option<GatewayMode> {
         let key = if family.is_v6() { "gatewayModeIPv6" } else { "gatewayModeIPv4" };
         Some(match self.0.text(key).ok()?? {

@@ -17,7 +17,7 @@ use libcni::runtime::is_rootless_podman;
 /// Fails if the host lacks an address that the configuration names.
 ///
 /// # Errors
-/// Code 51 (limited connectivity), with the missing address in the message.
+/// [`Code::LimitedConnectivity`], with the missing address in the message.
 pub(crate) fn check_host_addresses(network: &NetworkConfig) -> Result<(), NetworkError> {
     // Skip the check in rootless podman's network namespace, where the host's addresses are not visible.
     if is_rootless_podman() {

@@ -11,13 +11,13 @@ use libcni::runtime::Runtime;
 /// Reports a warning for each key that a plugin of the network does not support. Checks the IPAM plugins, too.
 pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
     for plugin in &network.plugins {
-        let keys = runtime.keys_of(&plugin.name);
+        let keys = runtime.supported_keys(&plugin.name);
         if let Some(keys) = &keys {
             warn_of_plugin(runtime, &plugin.name, &Node::root(&plugin.conf), keys);
         }
         if let Some(ipam) = plugin.ipam()
             && let Some(kind) = ipam.name()
-            && let Some(mut ipam_keys) = runtime.keys_of(kind)
+            && let Some(mut ipam_keys) = runtime.supported_keys(kind)
         {
             // Some keys in the `ipam` object are meant for the main plugin, not for the IPAM plugin. The main plugin
             // declares them with a prefix, like `ipam.hostPrefix`. Count them as known.

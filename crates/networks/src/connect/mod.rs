@@ -360,7 +360,7 @@ pub struct Checked {
 /// Calls CHECK for the attachment that the user names.
 ///
 /// # Errors
-/// Returns the first difference that a plugin finds. Code 3 if the sandbox is not connected.
+/// Returns the first difference that a plugin finds. [`Code::UnknownContainer`] if the sandbox is not connected.
 pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let target = ResolvedSelector::new(runtime, selector)?;
     let attachments = runtime.attachments()?;
@@ -372,7 +372,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
 
     let mut network = network_of(runtime, &attachment)?;
     // Check against the network's current `acceptPublishedPorts`, not the value that was saved at ADD.
-    runtime.update_published_ports(&mut network);
+    runtime.refresh_accept_published_ports(&mut network);
     let located = attachment.with_netns(&Locator::default().path(&attachment));
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     // Check that the container's default routes are ordered by their networks' `--gw-priority`.

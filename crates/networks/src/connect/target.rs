@@ -80,7 +80,7 @@ impl<'a> ResolvedSelector<'a> {
     /// namespace path `/proc/PID/ns/net` exists, because the PID may have been reused.
     ///
     /// # Errors
-    /// Code 3 if the namespace does not have the container's interface.
+    /// [`Code::UnknownContainer`] if the namespace does not have the container's interface.
     pub(crate) fn check_container(&self) -> Result<(), Error> {
         match &self.container_ifname {
             Some(ifname) if !self.sandbox.has_interface(ifname)? => {
@@ -135,9 +135,9 @@ impl<'a> ResolvedSelector<'a> {
     /// Finds the saved attachment that the command line means. `command` is for the error message.
     ///
     /// # Errors
-    /// Code 3 if `--ifname` names none of the sandbox's interfaces in this network, or if there are several and
-    /// `--ifname` is missing. Guessing is unsafe: some plugins identify state only by container id, so DEL could damage
-    /// another interface.
+    /// [`Code::UnknownContainer`] if `--ifname` names none of the sandbox's interfaces in this network, or if there are
+    /// several and `--ifname` is missing. Guessing is unsafe: some plugins identify state only by container id, so DEL
+    /// could damage another interface.
     pub(crate) fn find_attachment(
         &self,
         attachments: &[Attachment],

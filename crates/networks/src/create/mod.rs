@@ -12,7 +12,7 @@ pub mod settings;
 use std::net::IpAddr;
 
 use cni::{Code, Error};
-use libcni::configuration::{NetworkConfig, PREDEFINED, find_exact_network};
+use libcni::configuration::{NetworkConfig, RESERVED_NETWORK_NAME, find_exact_network};
 use libcni::runtime::Runtime;
 
 use crate::cluster::definitions;
@@ -133,7 +133,7 @@ fn create_with_defaults(
 /// Fails if a new network's name is too long, or is reserved by Docker.
 fn check_name_is_allowed(name: &str) -> Result<(), Error> {
     checks::check_name_length(name)?;
-    if name == PREDEFINED {
+    if name == RESERVED_NETWORK_NAME {
         let error = Error::config(format!(
             "there cannot be a network {name}: Docker reserves this name for its default bridge network"
         ));

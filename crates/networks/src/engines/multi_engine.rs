@@ -95,7 +95,7 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
 /// affect all of the overlay's containers.
 fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Error> {
     let mut keys = Conflist::of(network)?.network_wide_keys();
-    if let Some(value) = published_ports::setting_of(network) {
+    if let Some(value) = published_ports::accept_published_ports_of(network) {
         keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
     }
     Ok(keys)

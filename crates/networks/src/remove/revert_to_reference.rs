@@ -322,7 +322,7 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
 
 /// Returns a message that lists the configuration keys which only cnm's plugin supports, or `None` if there are none.
 fn describe_own_keys(name: &str, conf: &Node<'_>) -> Option<String> {
-    let keys = own_keys::of_plugin(name, conf);
+    let keys = own_keys::used_by_plugin(name, conf);
     (!keys.is_empty()).then(|| format!("the reference plugin {name} ignores {}", own_keys::join_names(&keys)))
 }
 
@@ -356,7 +356,7 @@ fn convert_ports(
     binary: &Path,
     attachment: &Attachment,
 ) -> Result<(), Error> {
-    if let Some(OwnKey { name, .. }) = own_keys::of_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
+    if let Some(OwnKey { name, .. }) = own_keys::used_by_plugin(&portmap.name, &Node::root(&portmap.conf)).first() {
         return Err(Error::config(format!(
             "the reference portmap ignores {name}, so it would publish the ports at other addresses"
         )));
@@ -379,11 +379,11 @@ fn add_by_successor(
     let version = network.known_version()?.min(Version::V1_0_0).as_str().to_owned();
     let network = NetworkConfig { version, ..network.clone() };
     let chain = PluginChain::new(runtime, &network, attachment)?;
-    let added = chain.call_program(Command::Add, plugin, binary);
+    let added = chain.call_binary(Command::Add, plugin, binary);
     // Undo the ADD if it failed, or if the runtime has stopped the container meanwhile. In the second case, the
     // runtime's DEL may have run before this ADD, so nothing else would delete the new rules.
     if added.is_err() || !runtime.cache.contains(attachment) {
-        let deleted = chain.call_program(Command::Del, plugin, binary);
+        let deleted = chain.call_binary(Command::Del, plugin, binary);
         added.and(deleted)?;
     }
     Ok(())

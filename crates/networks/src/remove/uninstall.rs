@@ -41,7 +41,7 @@ const OWN_STATE: [&str; 7] = [
     "/run/cnm-repaired",
     OVERLAY_AGENT_SOCKET,
     "/run/overlay-agent.lock",
-    libcni::published_ports::APPLIED_VALUES,
+    libcni::published_ports::APPLIED_VALUES_DIRECTORY,
     "/run/overlay-agent.drained",
     "/run/docker/plugins/cnm-overlay.sock",
 ];

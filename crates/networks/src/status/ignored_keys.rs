@@ -48,7 +48,7 @@ pub(super) fn examine_containers(findings: &mut Findings, runtime: &Runtime, run
     for attachment in running {
         let Ok(network) = network_of(runtime, attachment) else { continue };
         let driver = network.main_plugin();
-        let mut keys = own_keys::of_plugin(&driver.name, &Node::root(&driver.conf));
+        let mut keys = own_keys::used_by_plugin(&driver.name, &Node::root(&driver.conf));
         keys.retain(|key| key.purpose == Purpose::Safety);
         if !keys.is_empty() && has_foreign_link(&locator, attachment) {
             exposed.push((attachment, keys));

@@ -13,8 +13,8 @@ use std::path::Path;
 
 use cni::Error;
 use libcni::cache::{Attachment, attached_to};
-use libcni::configuration::{Directory, NetworkConfig, PREDEFINED, find_network, read_directory};
-use libcni::id::{SHORT_ID, is_prefix_of, network_id};
+use libcni::configuration::{Directory, NetworkConfig, RESERVED_NETWORK_NAME, find_network, read_directory};
+use libcni::id::{SHORT_ID_LENGTH, is_prefix_of, network_id};
 use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 
@@ -67,7 +67,8 @@ pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkCon
 /// Returns the network with this name or id.
 ///
 /// # Errors
-/// Code 7 if there is no such network. The error names the likely cause, such as a typo or an invalid file.
+/// `Code::InvalidConfig` if there is no such network. The error names the likely cause, such as a typo or an invalid
+/// file.
 pub fn network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     network_or_advice(runtime, argument, LIST_ADVICE)
 }
@@ -82,8 +83,9 @@ pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str)
 ///
 /// Use [`network`] where that advice makes no sense, as when removing a network.
 pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
-    // Do not suggest a name that `cnm network create` would refuse: `default` (`PREDEFINED`), or an invalid name.
-    if argument == PREDEFINED || cni::validate_network_name(argument).is_err() {
+    // Do not suggest a name that `cnm network create` would refuse: `default` (`RESERVED_NETWORK_NAME`), or an invalid
+    // name.
+    if argument == RESERVED_NETWORK_NAME || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);
     }
     network_or_advice(runtime, argument, &format!("{LIST_ADVICE}, `cnm network create {argument}` creates it"))
@@ -171,7 +173,7 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
 /// are still connected to a deleted network of that name.
 fn find<'a>(runtime: &Runtime, networks: &'a [NetworkConfig], argument: &str) -> Option<&'a NetworkConfig> {
     let network = find_network(networks, argument)?;
-    if network.name == argument || argument.len() >= SHORT_ID {
+    if network.name == argument || argument.len() >= SHORT_ID_LENGTH {
         return Some(network);
     }
     let attachments = runtime.cache.read().unwrap_or_default().attachments;

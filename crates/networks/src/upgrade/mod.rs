@@ -16,7 +16,7 @@ use cni::Error;
 use cni::json::Json;
 use firewall_settings::{FILE, FirewallSettings, UPGRADE_STAMP};
 use libcni::configuration::NetworkConfig;
-use libcni::published_ports::setting_of;
+use libcni::published_ports::accept_published_ports_of;
 use libcni::repair::RepairMode;
 use libcni::runtime::Runtime;
 use libcni::views::GatewayMode;
@@ -218,7 +218,9 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     }
     text += &ufw_commands(&ports);
 
-    for network in networks.iter().filter(|network| is_unprotected(network) && setting_of(network).is_none()) {
+    for network in
+        networks.iter().filter(|network| is_unprotected(network) && accept_published_ports_of(network).is_none())
+    {
         // Do not advise `ufw route allow to SUBNET`: it would also open the ports that the administrator has limited to
         // certain clients.
         text += &format!(
@@ -238,7 +240,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
 }
 
 fn opens_ports(network: &NetworkConfig) -> bool {
-    setting_of(network) == Some(Json::Bool(true))
+    accept_published_ports_of(network) == Some(Json::Bool(true))
 }
 
 /// Whether other machines may connect to every port of a network's containers.

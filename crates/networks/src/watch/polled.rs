@@ -9,7 +9,7 @@ use std::{fs, io, thread};
 use cni::json::Json;
 use firewall_settings::FirewallSettings;
 use libcni::configuration::read_directory;
-use libcni::published_ports::setting_of;
+use libcni::published_ports::accept_published_ports_of;
 use libcni::runtime::Runtime;
 use system::daemon::UPGRADE_INTERVAL;
 
@@ -32,7 +32,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut network_files = modification_times(config_dir);
     let mut network_settings = read_network_settings(config_dir);
     let mut podman_networks = file_versions();
-    let mut saved_results = cache.versions();
+    let mut saved_results = cache.modification_times();
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
         #[expect(clippy::disallowed_methods, reason = "the directories may not exist yet")]
@@ -41,7 +41,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
         if has_changed(&mut podman_networks, file_versions()) {
             events.push(Event::PodmanNetworks);
         }
-        if has_changed(&mut saved_results, cache.versions()) {
+        if has_changed(&mut saved_results, cache.modification_times()) {
             events.push(Event::SavedResults);
         }
         if has_changed(&mut host_settings, FirewallSettings::read()) {
@@ -81,7 +81,7 @@ fn modification_times(directory: &Path) -> Vec<SystemTime> {
 /// file whose changes apply to running containers.
 fn read_network_settings(directory: &Path) -> Vec<(String, Json)> {
     let networks = read_directory(directory).unwrap_or_default().networks;
-    networks.iter().filter_map(|network| Some((network.name.clone(), setting_of(network)?))).collect()
+    networks.iter().filter_map(|network| Some((network.name.clone(), accept_published_ports_of(network)?))).collect()
 }
 
 /// Stores the `current` value in `known`, and returns whether the value has changed.

@@ -4,10 +4,10 @@
 //! The caller tries these steps in order:
 //!
 //! 1. `find_marked` looks for cnm's mark: a link alias that identifies the attachment.
-//! 2. `find_unmarked` looks in ADD's `CNI_NETNS` for the link's traces: the interface name, the MAC address and the IP
+//! 2. `find_unmarked` looks in ADD's `CNI_NETNS` for a link with the interface name, the MAC address and the IP
 //!    addresses in ADD's saved result.
-//! 3. `find_hidden` searches the other namespaces.
-//! 4. `without_link` handles the case that no link was found.
+//! 3. `find_relocated` searches the other namespaces.
+//! 4. `record_missing_link` handles the case that no link was found.
 //!
 //! In the returned [`Endpoint`], `netns` is the path that DEL will get. [`LinkState::Foreign`] means that the link is
 //! not known to be cnm's.
@@ -15,13 +15,13 @@
 use linux::Linux;
 use model::{Kernel, KernelError, Link, LinkKind, LinkName, Mac, Netns, OwnerTag};
 
-use super::namespace::Namespace;
+use super::namespace::NetnsSnapshot;
 use super::{Endpoint, LinkState, is_path_of_process, recorded_veths};
 use crate::cache::Attachment;
 use crate::configuration::saved_plugin_kinds;
 
 /// The facts that identify a container's link, taken from the saved configuration and result of its ADD.
-pub(super) struct Traces<'a> {
+pub(super) struct ExpectedLink<'a> {
     attachment: &'a Attachment,
     /// The MAC address of the container's interface, according to the saved result.
     mac: Option<Mac>,
@@ -34,8 +34,8 @@ pub(super) struct Traces<'a> {
     pub(super) had_veth: bool,
 }
 
-impl<'a> Traces<'a> {
-    pub(super) fn of(attachment: &'a Attachment) -> Self {
+impl<'a> ExpectedLink<'a> {
+    pub(super) fn from_attachment(attachment: &'a Attachment) -> Self {
         let kinds = saved_plugin_kinds(&attachment.config);
         let needs_link = kinds.iter().any(|kind| kind.always_creates_link());
         let interface = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
@@ -50,40 +50,48 @@ impl<'a> Traces<'a> {
     }
 
     /// Searches `namespace` for the link whose alias identifies this attachment, and returns it as an `Endpoint`.
-    pub(super) fn find_marked(&self, namespace: &Namespace) -> Option<Endpoint> {
+    pub(super) fn find_marked(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
         // ADD assigns an nsid to each of this host's sandboxes, so ignore a namespace without an nsid. Such a namespace
         // may belong to a nested host, like a kind node, whose own cnm can use the same link names and aliases.
         let link = namespace.links.iter().find(|link| namespace.id.is_some() && self.has_mark(link))?;
         Some(namespace.endpoint(LinkState::Marked, Some(link)))
     }
 
-    /// Searches `saved`, the namespace at the path `attachment.netns`, for a link that resembles ADD's saved result.
+    /// Searches `at_saved_path`, the namespace at the path `attachment.netns`, for a link that resembles ADD's saved
+    /// result.
     ///
     /// No single attribute is proof: a container can change its link's name, MAC address and IP addresses, and another
     /// container can reuse each of them. So the returned endpoint includes the link only if several attributes match.
-    pub(super) fn find_unmarked(&self, kernel: &mut Linux, saved: &Namespace) -> Result<Option<Endpoint>, KernelError> {
-        let is_named_netns = !is_path_of_process(&saved.path);
-        let mut similar = None;
-        for link in &saved.links {
-            let has_address = self.has_address(saved, link);
+    pub(super) fn find_unmarked(
+        &self,
+        kernel: &mut Linux,
+        at_saved_path: &NetnsSnapshot,
+    ) -> Result<Option<Endpoint>, KernelError> {
+        let is_named_netns = !is_path_of_process(&at_saved_path.path);
+        let mut partial_match = None;
+        for link in &at_saved_path.links {
+            let has_ip_address = self.has_ip_address(at_saved_path, link);
             let has_mac_and_name = self.has_mac(link) && is_named_netns && link.name == self.attachment.ifname;
-            let is_likely = has_address || self.has_identifying_mac(link);
-            if !(is_likely || has_mac_and_name) || self.has_other_owner(kernel, link, saved.id)? {
+            let has_identifying_address = has_ip_address || self.has_identifying_mac(link);
+            if !(has_identifying_address || has_mac_and_name) || self.has_other_owner(kernel, link, at_saved_path.id)? {
                 continue;
             }
 
             let has_no_addresses = self.attachment.ips().next().is_none();
-            if (self.has_mac(link) && has_address) || (has_mac_and_name && (is_likely || has_no_addresses)) {
-                return Ok(Some(saved.endpoint(LinkState::Foreign, Some(link))));
+            let has_mac_and_ip = self.has_mac(link) && has_ip_address;
+            let is_certain = has_mac_and_ip || (has_mac_and_name && (has_identifying_address || has_no_addresses));
+            if is_certain {
+                return Ok(Some(at_saved_path.endpoint(LinkState::Foreign, Some(link))));
             }
             // The link matches ADD's saved result only in part, so it may belong to another container. DEL gets the
             // namespace's path only if both conditions hold:
             // - The path is outside `/proc`. A PID in the path could have been reused.
             // - A saved IP address or the saved MAC address identifies the link.
-            let netns = if is_named_netns && is_likely { saved.path.clone() } else { String::new() };
-            similar = Some(Endpoint { netns, ..saved.endpoint(LinkState::Foreign, None) });
+            let netns =
+                if is_named_netns && has_identifying_address { at_saved_path.path.clone() } else { String::new() };
+            partial_match = Some(Endpoint { netns, ..at_saved_path.endpoint(LinkState::Foreign, None) });
         }
-        Ok(similar)
+        Ok(partial_match)
     }
 
     /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
@@ -105,7 +113,7 @@ impl<'a> Traces<'a> {
     ///
     /// This is needed if the container has moved its link, or if that path is deleted or exists only in the runtime's
     /// mount namespace.
-    pub(super) fn find_hidden(&self, namespace: &Namespace) -> Option<Endpoint> {
+    pub(super) fn find_relocated(&self, namespace: &NetnsSnapshot) -> Option<Endpoint> {
         let path = &self.attachment.netns;
         // A path outside of `/proc` and `/run` is taken to exist only in the runtime's mount namespace.
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
@@ -114,7 +122,7 @@ impl<'a> Traces<'a> {
             // With `needs_link`, a different mark proves that the link belongs to another attachment. Without
             // `needs_link`, a meta plugin like Multus may just have passed a different network name to cnm.
             Some(_) if self.needs_link => false,
-            _ => self.has_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
+            _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
         namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
         // Clear the namespace path, so that DEL cannot delete this link. The link may belong to a newer container with
@@ -122,14 +130,19 @@ impl<'a> Traces<'a> {
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 
-    /// Records in `endpoint` that the container's link was not found in any namespace. `saved` is the namespace at the
-    /// path `attachment.netns`.
-    pub(super) fn without_link(&self, saved: Option<&Namespace>, mut endpoint: Endpoint) -> Endpoint {
+    /// Records in `endpoint` that the container's link was not found in any namespace. `at_saved_path` is the namespace
+    /// at the path `attachment.netns`.
+    pub(super) fn record_missing_link(
+        &self,
+        at_saved_path: Option<&NetnsSnapshot>,
+        mut endpoint: Endpoint,
+    ) -> Endpoint {
         // Report a missing link only if a link is expected. Another project's plugin may create none, as for a DPDK
         // device.
         let is_process_path = is_path_of_process(&self.attachment.netns);
-        let is_described = self.mac.is_some() || self.attachment.ips().next().is_some();
-        if !(is_described && (self.needs_link || self.had_veth || is_process_path)) {
+        let result_has_address = self.mac.is_some() || self.attachment.ips().next().is_some();
+        let is_link_expected = result_has_address && (self.needs_link || self.had_veth || is_process_path);
+        if !is_link_expected {
             return endpoint;
         }
 
@@ -137,7 +150,7 @@ impl<'a> Traces<'a> {
         // Unlike a veth, a link like a macvlan has no peer on the host that shows whether it exists. It may have moved
         // to a namespace without a process, which the search cannot see. So assume that its addresses are still in use.
         endpoint.is_in_use = !is_process_path && !self.had_veth;
-        let Some(saved) = saved else {
+        let Some(at_saved_path) = at_saved_path else {
             endpoint.forget_netns();
             return endpoint;
         };
@@ -145,7 +158,7 @@ impl<'a> Traces<'a> {
         // DEL deletes the link named `CNI_IFNAME`. So if an unrelated link has that name, do not give DEL the
         // namespace's path. If that path is in `/proc`, also assume that another process has reused the PID, and that
         // the container's namespace is deleted.
-        let is_ifname_reused = saved.links.iter().any(|link| link.name == self.attachment.ifname);
+        let is_ifname_reused = at_saved_path.links.iter().any(|link| link.name == self.attachment.ifname);
         if is_ifname_reused && is_process_path {
             endpoint.forget_netns();
         } else if is_ifname_reused {
@@ -169,7 +182,7 @@ impl<'a> Traces<'a> {
         self.has_mac(link) && !["ipvlan", "vlan"].contains(&link.kind.name())
     }
 
-    fn has_address(&self, namespace: &Namespace, link: &Link) -> bool {
+    fn has_ip_address(&self, namespace: &NetnsSnapshot, link: &Link) -> bool {
         let mut link_addresses = namespace.addresses.iter().filter(|(index, _)| *index == link.index);
         link_addresses.any(|(_, address)| self.attachment.ips().any(|recorded| recorded == address.addr()))
     }
