@@ -16,8 +16,8 @@ use networks::new_network::Driver;
 use networks::store::podman::configuration;
 use serde_json::{Value, json};
 
-use crate::messages::{Request, status};
-use crate::rootless::check_driver;
+use crate::messages::{Request, status_block};
+use crate::rootless::refuse_rootless_overlay;
 
 /// podman's option that sets a name for the host's end of a container's veth pair.
 const HOST_INTERFACE_NAME: &str = "host_interface_name";
@@ -27,18 +27,18 @@ const HOST_INTERFACE_NAME: &str = "host_interface_name";
 /// # Errors
 /// If any step fails. The completed steps are then undone.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<Value, Error> {
-    // Refuse the driver `overlay` under rootless podman, because it needs root.
-    check_driver(driver)?;
-    let host_name = host_interface_name(request)?;
-    let attachment = attachment(driver, netns, request)?;
+    refuse_rootless_overlay(driver)?;
+    let host_ifname = host_interface_name(request)?;
+    let attachment = build_attachment(driver, netns, request)?;
     let Attachment { network: name, ifname, .. } = &attachment;
     let network = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir)?;
 
     let mut connector = Connector::lock_for(runtime, &attachment)?;
     let sandbox = Sandbox::from_argument(netns)?;
     if sandbox.has_interface(ifname)? {
-        let holder = connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
-        return Err(interface_exists(request, holder.filter(|other| other.network != *name)));
+        let other_attachment =
+            connector.attachments.iter().find(|other| other.ifname == *ifname && sandbox.is_at(&other.netns));
+        return Err(interface_exists_error(request, other_attachment.filter(|other| other.network != *name)));
     }
     // The interface does not exist, so a saved attachment for it is stale, for example after a crash of the host.
     if let Some(stale) = runtime.cache.read_again(&attachment) {
@@ -47,11 +47,11 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
 
     let connected = connector.connect(&network, &attachment, |result| {
         let mut result = parse_result(&result, network.known_version()?)?;
-        keep_search_domains_of_host(driver, &mut result.dns.search);
-        if let Some(name) = host_name {
-            name_host_interface(&attachment, &result, name)?;
+        append_host_search_domains(driver, &mut result.dns.search);
+        if let Some(name) = host_ifname {
+            add_host_altname(&attachment, &result, name)?;
         }
-        status(&result, ifname)
+        status_block(&result, ifname)
     });
     if connected.is_err() {
         // Release the connector's locks, because `delete_unused_links` locks the network again.
@@ -64,7 +64,7 @@ pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Re
 
 /// Appends the host's DNS search domains to `search` if the container is directly on the host's LAN. podman adds the
 /// host's domains itself only if the driver returns no search domains.
-fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
+fn append_host_search_domains(driver: Driver, search: &mut Vec<String>) {
     if search.is_empty() || !matches!(driver, Driver::Macvlan | Driver::Ipvlan | Driver::UnmanagedBridge) {
         return;
     }
@@ -76,11 +76,11 @@ fn keep_search_domains_of_host(driver: Driver, search: &mut Vec<String>) {
 }
 
 /// Returns the error for an interface name that the container already uses. If the existing interface belongs to
-/// another network, `holder` is the container's attachment to that network.
-fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
+/// another network, `other_attachment` is the container's attachment to that network.
+fn interface_exists_error(request: &Request, other_attachment: Option<&Attachment>) -> Error {
     let container = &request.container_name;
     let ifname = &request.network_options.interface_name;
-    let advice = match holder {
+    let advice = match other_attachment {
         // The advice starts with `podman network disconnect`, because podman lists the container as connected even
         // after a failed `podman network connect`.
         Some(Attachment { network, .. }) => format!(
@@ -101,21 +101,21 @@ fn interface_exists(request: &Request, holder: Option<&Attachment>) -> Error {
 /// # Errors
 /// If podman passes another option, which the driver does not know.
 fn host_interface_name(request: &Request) -> Result<Option<&str>, Error> {
-    let mut host_name = None;
+    let mut host_ifname = None;
     for (name, value) in request.network_options.options.iter().flatten() {
         if name != HOST_INTERFACE_NAME {
             let msg = format!("network {}: the driver does not support the option {name}", request.network.name);
             return Err(Error::config(msg).with_details("leave it out of podman's option --network"));
         }
         cni::validate_ifname(value)?;
-        host_name = Some(value.as_str());
+        host_ifname = Some(value.as_str());
     }
-    Ok(host_name)
+    Ok(host_ifname)
 }
 
 /// Adds `name` as an altname to the host's end of the veth pair. The primary name must stay, because the plugins find
 /// the link by that name.
-fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
+fn add_host_altname(attachment: &Attachment, result: &AddResult, name: &str) -> Result<(), Error> {
     let Attachment { network, container_id, ifname, .. } = attachment;
     let host_link = Owner::new(network, container_id, ifname).host_link();
     if result.interfaces.iter().all(|link| link.name != host_link) {
@@ -132,7 +132,7 @@ fn name_host_interface(attachment: &Attachment, result: &AddResult, name: &str) 
 /// # Errors
 /// If a plugin fails. The call can then be repeated.
 pub(crate) fn teardown(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
-    let requested = attachment(driver, netns, request)?;
+    let requested = build_attachment(driver, netns, request)?;
     let lock = lock(netns)?;
     // Prefer the attachment that `setup` has saved, because it has the configuration and the result of ADD.
     detach(runtime, runtime.cache.read_again(&requested).as_ref().unwrap_or(&requested))?;
@@ -160,7 +160,7 @@ fn delete_unused_links(runtime: &Runtime, Attachment { network, config, .. }: &A
 
 /// Converts netavark's `setup` or `teardown` request to an `Attachment`: the arguments and the network configuration
 /// for the CNI plugins.
-fn attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
+fn build_attachment(driver: Driver, netns: &str, request: &Request) -> Result<Attachment, Error> {
     let Request { container_id, container_name, network, network_options: options, .. } = request;
     cni::validate_container_id(container_id)?;
     cni::validate_ifname(&options.interface_name)?;

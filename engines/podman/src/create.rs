@@ -18,22 +18,21 @@ use networks::store::podman::PodmanNetwork;
 use serde_json::Value;
 
 use crate::document::NetworkDocument;
-use crate::rootless::check_driver;
+use crate::rootless::refuse_rootless_overlay;
 
 /// The label on networks that docker compose creates. The driver always tries to enable container DNS for these
 /// networks. It cannot rely on `dns_enabled`, which podman's Docker-compatible API turns off for third-party drivers.
-const COMPOSE: &str = "com.docker.compose.network";
+const COMPOSE_LABEL: &str = "com.docker.compose.network";
 /// The prefix of labels that are treated as driver options. podman's Docker-compatible API passes labels to third-party
 /// drivers, but no options.
-const OPTION: &str = "cnm.";
+const OPTION_LABEL_PREFIX: &str = "cnm.";
 
 /// Checks a new network, and returns the description that podman saves.
 ///
 /// # Errors
 /// If the network is not valid, its subnet is used, or a plugin is missing.
 pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Result<Value, Error> {
-    // Refuse the driver `overlay` under rootless podman.
-    check_driver(driver)?;
+    refuse_rootless_overlay(driver)?;
     let mut network: PodmanNetwork = serde_json::from_value(request.clone()).map_err(|error| {
         Error::config(format!("cannot parse podman's description of the network: {error}"))
             .with_details("please report this as a bug in cnm, with the output of `podman version`")
@@ -42,7 +41,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     // validated below. So each added option must go into both.
     let mut document = NetworkDocument::new(request);
     for (label, value) in network.labels.iter().flatten() {
-        if let Some(option) = label.strip_prefix(OPTION) {
+        if let Some(option) = label.strip_prefix(OPTION_LABEL_PREFIX) {
             document.set_option(option, value);
             network.options.get_or_insert_default().insert(option.to_owned(), value.clone());
         }
@@ -65,12 +64,12 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     let defaults = Defaults::add(&choices, &mut options, Defaults::for_network(runtime, &network.name, driver)?);
     document.set_options(&options);
     network.options = Some(options);
-    complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
+    validate_and_complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
 }
 
 /// Validates a new network, and returns `document` with the subnets, the MTU, `internal` and `dns_enabled` filled in.
 /// The caller must have added the default options from `cnm.toml`.
-fn complete(
+fn validate_and_complete(
     runtime: &Runtime,
     driver: Driver,
     network: &PodmanNetwork,
@@ -79,11 +78,11 @@ fn complete(
     let ipam_driver = network.ipam_driver();
     let networks = store::networks(runtime)?;
     let mut new = network.to_new_network(driver);
-    let chosen = new.options.clone();
+    let options_before_inheriting = new.options.clone();
     // An overlay inherits omitted settings from an overlay with the same name, on this host or in the cluster.
     // `existing` is that overlay if `cnm` or Docker has created it on this host.
     let existing = multi_engine::inherit_options(&mut new, Origin::Podman, &networks)?;
-    for (name, value) in new.options.iter().filter(|(name, _)| !chosen.contains_key(*name)) {
+    for (name, value) in new.options.iter().filter(|(name, _)| !options_before_inheriting.contains_key(*name)) {
         document.set_option(name, value);
     }
 
@@ -105,7 +104,7 @@ fn complete(
         document.set_subnets(&new.subnets);
     }
 
-    let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE);
+    let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE_LABEL);
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
     if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
@@ -120,21 +119,20 @@ fn complete(
     network.add_routes(driver, &mut conflist)?;
     conflist.choose_missing_mtu();
 
-    let network = conflist.to_network(&runtime.config_dir)?;
+    let config = conflist.to_network(&runtime.config_dir)?;
     // The burst of each bandwidth limit must hold one packet of the network's MTU.
-    check_bursts(&network)?;
-    let network =
-        NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..network.metadata.clone() }, ..network };
+    check_bursts(&config)?;
+    let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
-        multi_engine::check_same(&network, existing)?;
+        multi_engine::check_same(&config, existing)?;
         return Ok(document.into_json());
     }
     // Refuse a bridge that another network uses.
-    check_bridge(&network, &networks)?;
-    definitions::check_against_cluster(runtime, &network)?;
-    check_configuration(runtime, &network)?;
-    warn_of_missing_cluster(runtime, &network);
+    check_bridge(&config, &networks)?;
+    definitions::check_against_cluster(runtime, &config)?;
+    check_configuration(runtime, &config)?;
+    warn_of_missing_cluster(runtime, &config);
     // If the network is an overlay, advertise its settings to the other hosts.
-    definitions::define(&network);
+    definitions::define(&config);
     Ok(document.into_json())
 }

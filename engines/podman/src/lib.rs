@@ -31,12 +31,12 @@ const API_VERSION: &str = "1.0.0";
 pub fn run(driver: Driver) -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let (answer, status) = match execute(driver, &arguments) {
-        Ok(answer) => (answer, ExitCode::SUCCESS),
+    let (response, status) = match execute(driver, &arguments) {
+        Ok(response) => (response, ExitCode::SUCCESS),
         Err(error) => (Some(json!({"error": error.to_string()})), ExitCode::FAILURE),
     };
     // Ignore a write error: it means that the caller has stopped reading.
-    let _ = answer.map(|answer| writeln!(io::stdout(), "{answer}"));
+    let _ = response.map(|response| writeln!(io::stdout(), "{response}"));
     status
 }
 

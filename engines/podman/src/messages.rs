@@ -56,19 +56,19 @@ pub(crate) struct NetworkOptions {
 impl PortMapping {
     /// Returns one `portMappings` entry for each port in the range.
     pub(crate) fn to_capability(&self) -> Vec<Value> {
-        let entry = |offset: u16| {
-            let port = |first: u16| u32::from(first) + u32::from(offset);
+        let mut entries = Vec::new();
+        for offset in 0..u32::from(self.range.max(1)) {
             let mut entry = json!({
-                "hostPort": port(self.host_port),
-                "containerPort": port(self.container_port),
+                "hostPort": u32::from(self.host_port) + offset,
+                "containerPort": u32::from(self.container_port) + offset,
                 "protocol": if self.protocol.is_empty() { "tcp" } else { &self.protocol },
             });
             if !self.host_ip.is_empty() {
                 entry["hostIP"] = json!(self.host_ip);
             }
-            entry
-        };
-        (0..self.range.max(1)).map(entry).collect()
+            entries.push(entry);
+        }
+        entries
     }
 }
 
@@ -77,7 +77,7 @@ impl PortMapping {
 ///
 /// # Errors
 /// If the CNI result does not list the container's interface `ifname`.
-pub(crate) fn status(result: &AddResult, ifname: &str) -> Result<Value, Error> {
+pub(crate) fn status_block(result: &AddResult, ifname: &str) -> Result<Value, Error> {
     let has_name = |interface: &&cni::Interface| interface.name == ifname && !interface.sandbox.is_empty();
     let interface = result.interfaces.iter().find(has_name);
     let interface = interface.ok_or_else(|| {

@@ -41,10 +41,10 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
             Error::internal(format!("cnm's network driver was killed ({})", output.ending())).with_details(details)
         );
     }
-    let answer: Value = parse(&output.stdout)?;
-    match answer["error"].as_str() {
+    let response: Value = parse(&output.stdout)?;
+    match response["error"].as_str() {
         Some(error) => Err(Error::internal(error)),
-        None => print(&answer, runtime, driver, netns, &request),
+        None => print_or_disconnect(&response, runtime, driver, netns, &request),
     }
 }
 
@@ -53,11 +53,17 @@ pub(crate) fn start(runtime: &Runtime, driver: Driver, netns: &str, input: &[u8]
 /// # Errors
 /// If any step fails. The completed steps are then undone.
 pub(crate) fn setup(runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
-    let answer = container::setup(runtime, driver, netns, request)?;
-    print(&answer, runtime, driver, netns, request)
+    let response = container::setup(runtime, driver, netns, request)?;
+    print_or_disconnect(&response, runtime, driver, netns, request)
 }
 
 /// Prints the response to `setup`. If that fails, the caller is gone, so the container is disconnected again.
-fn print(answer: &Value, runtime: &Runtime, driver: Driver, netns: &str, request: &Request) -> Result<(), Error> {
-    writeln!(io::stdout(), "{answer}").or_else(|_| container::teardown(runtime, driver, netns, request))
+fn print_or_disconnect(
+    response: &Value,
+    runtime: &Runtime,
+    driver: Driver,
+    netns: &str,
+    request: &Request,
+) -> Result<(), Error> {
+    writeln!(io::stdout(), "{response}").or_else(|_| container::teardown(runtime, driver, netns, request))
 }

@@ -1,6 +1,6 @@
 use cni::{AddResult, Interface, Ip};
 
-use super::messages::{PortMapping, status};
+use super::messages::{PortMapping, status_block};
 use super::*;
 
 #[test]
@@ -38,6 +38,6 @@ fn the_status_has_only_the_containers_interface() {
         "dns_server_ips": ["10.1.0.1"],
         "dns_search_domains": [],
     });
-    assert_eq!(status(&result, "eth0").unwrap(), expected);
-    assert!(status(&result, "eth1").is_err());
+    assert_eq!(status_block(&result, "eth0").unwrap(), expected);
+    assert!(status_block(&result, "eth1").is_err());
 }
