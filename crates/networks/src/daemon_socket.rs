@@ -70,46 +70,49 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
     ]
 }
 
-/// The result of [`OnDemandDaemon::probe`], which pings a daemon through its Unix socket.
+/// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probe {
+pub(crate) enum DaemonHealth {
     /// The daemon answers, or is not needed.
     Fine,
     /// The daemon has exited without deleting its socket.
     Killed,
-    /// The daemon did not answer, so the probe has killed it. A plugin starts a new daemon during its next CHECK or
+    /// The daemon did not answer, so cnm has killed it. A plugin starts a new daemon during its next CHECK or
     /// REPAIR.
     Hung,
 }
 
 impl OnDemandDaemon {
     /// Pings the daemon, and kills it if it does not answer in time.
-    pub(crate) fn probe(&self) -> Probe {
+    pub(crate) fn ping_and_kill_if_hung(&self) -> DaemonHealth {
         if !(self.is_needed)() {
-            return Probe::Fine;
+            return DaemonHealth::Fine;
         }
         let connection = UnixStream::connect(&self.socket);
         let (process, stream) = match (Listener::from_connection(&connection), &connection) {
             (Listener::Running(process), Ok(stream)) => (process, stream),
-            (Listener::Killed, _) => return Probe::Killed,
-            _ => return Probe::Fine,
+            (Listener::Killed, _) => return DaemonHealth::Killed,
+            _ => return DaemonHealth::Fine,
         };
 
         let (request, framing) = self.ping;
         let response = socket::ask(stream, request, framing, PING_TIMEOUT);
         let has_timed_out = response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if !has_timed_out {
-            return Probe::Fine;
+            return DaemonHealth::Fine;
         }
 
-        let Some(process) = process else { return Probe::Fine };
+        let Some(process) = process else { return DaemonHealth::Fine };
         // Never kill the reference plugin's DHCP daemon, which uses the same socket path.
         let is_cnm_daemon = self.name == dns::PROGRAM || is_own_binary(&process.path("exe")).unwrap_or(false);
-        if is_cnm_daemon && process.end(Signal::SIGKILL).is_ok() { Probe::Hung } else { Probe::Fine }
+        if is_cnm_daemon && process.end(Signal::SIGKILL).is_ok() { DaemonHealth::Hung } else { DaemonHealth::Fine }
     }
 }
 
 /// Kills the daemons that do not answer, and returns their names.
 pub(crate) fn kill_hung_daemons() -> impl Iterator<Item = &'static str> {
-    on_demand_daemons().into_iter().filter(|daemon| daemon.probe() == Probe::Hung).map(|daemon| daemon.name)
+    on_demand_daemons()
+        .into_iter()
+        .filter(|daemon| daemon.ping_and_kill_if_hung() == DaemonHealth::Hung)
+        .map(|daemon| daemon.name)
 }

@@ -25,7 +25,7 @@ pub(crate) struct HeldPort<'a> {
 impl HeldPort<'_> {
     /// Whether this port would collide with the same port number at the host address `host`. Either address can be a
     /// wildcard: `0.0.0.0` collides with every IPv4 address. If `host` is `None`, the result is always true.
-    pub(crate) fn is_at(&self, host: Option<IpAddr>) -> bool {
+    pub(crate) fn collides_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
         let (container_address, _) = self.port.target;
         if host.is_ipv6() != container_address.is_ipv6() {
@@ -37,12 +37,12 @@ impl HeldPort<'_> {
 
 /// Lists the published ports of running containers. Skips networks in which several containers can share a port.
 pub(crate) fn list<'a>(runtime: &Runtime, attachments: &'a [Attachment]) -> Result<Vec<HeldPort<'a>>, Error> {
-    list_of(runtime, attachments, NetnsState::Exists)
+    list_by_netns_state(runtime, attachments, NetnsState::Exists)
 }
 
 /// Lists the published ports of the containers whose network namespace is in the given `state`. Skips networks in which
 /// several containers can share a port.
-pub(crate) fn list_of<'a>(
+pub(crate) fn list_by_netns_state<'a>(
     runtime: &Runtime,
     attachments: &'a [Attachment],
     state: NetnsState,
@@ -76,7 +76,7 @@ pub fn mapping_field<'a>(mapping: &'a Value, key: &str) -> &'a Value {
 
 /// Returns the indexes of the attachments that publish the same host port number as an older attachment, oldest first.
 /// Only one container gets a port's connections, so these attachments may be waiting for the port to become free.
-pub(crate) fn waiting(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
+pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
     let mut indexes = Vec::from_iter((0..attachments.len()).filter(|&index| !mappings(&attachments[index]).is_empty()));
     indexes.sort_by_cached_key(|&index| runtime.cache.saved_at(&attachments[index]));
     let mut taken_ports = HashSet::new();

@@ -61,7 +61,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
         other_ipam: None,
         families: network.families().or(Families::of_subnets(&network.to_new_network(driver).subnets)),
     };
-    let defaults = Defaults::add(&choices, &mut options, Defaults::for_network(runtime, &network.name, driver)?);
+    let defaults = Defaults::add(&choices, &mut options, Defaults::read_options(runtime, &network.name, driver)?);
     document.set_options(&options);
     network.options = Some(options);
     validate_and_complete(runtime, driver, &network, document).map_err(|error| defaults.explain(error))
@@ -107,7 +107,7 @@ fn validate_and_complete(
     let wants_dns = network.dns_enabled || new.labels.contains_key(COMPOSE_LABEL);
     new.dns = wants_dns && has_dns(runtime);
     document.set_flags(&new);
-    if driver == Driver::Bridge && !definitions::MTU.iter().any(|name| new.options.contains_key(*name)) {
+    if driver == Driver::Bridge && !definitions::MTU_OPTION_NAMES.iter().any(|name| new.options.contains_key(*name)) {
         // With MTU 0, the first container's `setup` derives the MTU from the uplink. This process cannot do that:
         // rootless podman runs `setup` in another network namespace, which has a different uplink.
         document.set_option("mtu", "0");

@@ -80,19 +80,19 @@ fn invalid_response(error: serde_json::Error) -> Error {
 
 /// Returns advice that says why the agent is not running, and how to start it.
 pub(crate) fn diagnose() -> String {
-    let start = "start it with: systemctl start overlay-agent";
+    let start_advice = "start it with: systemctl start overlay-agent";
     if !Path::new(CONFIG_FILE).exists() {
         return format!(
             "this host has no {CONFIG_FILE}: run `cnm cluster init`, or `cnm cluster join TOKEN`. If the agent uses \
-             another configuration file, {start}"
+             another configuration file, {start_advice}"
         );
     }
-    if let Err(error) = run(&["--check"]) {
-        return format!("{error}; correct that error. When `overlay-agent --check` passes, {start}");
+    if let Err(error) = run_binary(&["--check"]) {
+        return format!("{error}; correct that error. When `overlay-agent --check` passes, {start_advice}");
     }
     match failure_in_journal("overlay-agent.service") {
-        Some(reason) => format!("it has failed: {reason}; see `journalctl -u overlay-agent`, and {start}"),
-        None if has_systemd() => start.to_owned(),
+        Some(reason) => format!("it has failed: {reason}; see `journalctl -u overlay-agent`, and {start_advice}"),
+        None if has_systemd() => start_advice.to_owned(),
         None => format!("start it with: {}", find_program().unwrap_or_else(|_| PROGRAM.into()).display()),
     }
 }
@@ -125,7 +125,7 @@ pub(crate) fn find_program() -> Result<PathBuf, Error> {
 
 /// Runs the agent's binary with a one-shot flag such as `--check`, and returns its output. On failure, the error
 /// contains its stderr.
-pub(crate) fn run(arguments: &[&str]) -> Result<String, Error> {
+pub(crate) fn run_binary(arguments: &[&str]) -> Result<String, Error> {
     let program = find_program()?;
     let output =
         process::run(&Call { arguments, ..Call::new(&program) }).map_err(|error| Error::io("run", &program, error))?;

@@ -18,14 +18,14 @@ use toml::Spanned;
 
 /// The `seeds` key of the agent's configuration, with its position in the file so that it can be edited in place.
 #[derive(Deserialize)]
-struct Configuration {
+struct SeedsInFile {
     seeds: Option<Spanned<Value>>,
 }
 
 /// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents'
 /// port, and the addresses of the hosts to contact first.
 pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
-    write(&configuration(token))
+    write_config_file(&format_configuration(token))
 }
 
 /// Writes the agent's configuration for `cnm cluster init`.
@@ -33,7 +33,7 @@ pub(super) fn write_configuration(token: &Token) -> Result<(), Error> {
 /// The file begins with a comment that names `init`. This keeps a later `cnm cluster join` from mistaking the file for
 /// the leftover of a failed join, which it would overwrite (see [`seeds_if_unedited`]).
 pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
-    write(&format!("# Written by `cnm cluster init`.\n\n{}", configuration(token)))
+    write_config_file(&format!("# Written by `cnm cluster init`.\n\n{}", format_configuration(token)))
 }
 
 /// Adds the missing addresses to `seeds`, the hosts that the agent contacts first. The rest of the configuration file
@@ -41,21 +41,21 @@ pub(super) fn write_first_configuration(token: &Token) -> Result<(), Error> {
 pub(super) fn add_seeds(seeds: &[IpAddr]) -> Result<(), Error> {
     let text = system::text::read(CONFIG_FILE).map_err(|error| Error::io("read", CONFIG_FILE, error))?;
     let new = with_seeds(&text, seeds).ok_or_else(|| Error::config(format!("cannot parse {CONFIG_FILE}")))?;
-    if new == text { Ok(()) } else { write(&new) }
+    if new == text { Ok(()) } else { write_config_file(&new) }
 }
 
 /// Returns `seeds`, the hosts to contact first, from the agent's configuration file. Returns `None` if the rest of the
 /// file differs from what `cnm cluster join` would write for `token`.
 pub(super) fn seeds_if_unedited(token: &Token) -> Option<Vec<IpAddr>> {
     let text = fs::read_to_string(CONFIG_FILE).ok()?;
-    let seeds = toml::from_str::<Configuration>(&text).ok()?.seeds?;
+    let seeds = toml::from_str::<SeedsInFile>(&text).ok()?.seeds?;
     let token = Token { seeds: serde_json::from_value(seeds.into_inner()).ok()?, ..token.clone() };
-    (configuration(&token) == text).then_some(token.seeds)
+    (format_configuration(&token) == text).then_some(token.seeds)
 }
 
 /// Whether the agent's state files list any other host.
 pub(super) fn remembers_hosts() -> bool {
-    saved_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
+    read_state_files().any(|(path, hosts)| path.ends_with("hosts.json") && hosts != json!([]))
 }
 
 /// Returns the names of the overlays in which the agent has reserved address ranges (host subnets) for this host.
@@ -65,7 +65,7 @@ pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
 
 /// Whether the agent's state files contain this host's driver options for the overlay `network`.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
-    let mut claims = saved_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
+    let mut claims = read_state_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
     claims.any(|claimed| claimed["name"] == network && claimed["options"].is_object())
 }
 
@@ -80,20 +80,20 @@ pub(super) fn delete_claim(network: &str) {
 
 /// Returns the state file and the name of each overlay in which this host has reserved address ranges.
 fn claims() -> impl Iterator<Item = (PathBuf, String)> {
-    saved_files()
+    read_state_files()
         .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))
 }
 
 /// Returns the path and JSON of each readable state file of the agent. The agent writes to the fallback directory in
 /// `/run` when it cannot write to its normal directory.
-fn saved_files() -> impl Iterator<Item = (PathBuf, Value)> {
+fn read_state_files() -> impl Iterator<Item = (PathBuf, Value)> {
     let entries = [OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_DIRECTORY].into_iter().flat_map(fs::read_dir).flatten();
     entries
         .flatten()
         .filter_map(|entry| Some((entry.path(), serde_json::from_slice(&fs::read(entry.path()).ok()?).ok()?)))
 }
 
-fn configuration(Token { port, seeds, keys }: &Token) -> String {
+fn format_configuration(Token { port, seeds, keys }: &Token) -> String {
     // JSON's strings and lists are valid in TOML.
     let mut text =
         format!("# Addresses of some hosts. Each host learns all others from them.\nseeds = {}\n\n", json!(seeds));
@@ -113,7 +113,7 @@ fn configuration(Token { port, seeds, keys }: &Token) -> String {
 /// New seeds go to the end of the list, because the first seed must stay the same: the agent takes its own address from
 /// its route to that seed.
 fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
-    let Some(old_seeds) = toml::from_str::<Configuration>(text).ok()?.seeds else {
+    let Some(old_seeds) = toml::from_str::<SeedsInFile>(text).ok()?.seeds else {
         return Some(format!("seeds = {}\n{text}", json!(seeds)));
     };
     let mut all_seeds = old_seeds.get_ref().as_array().cloned().unwrap_or_else(|| vec![old_seeds.get_ref().clone()]);
@@ -127,7 +127,7 @@ fn with_seeds(text: &str, seeds: &[IpAddr]) -> Option<String> {
     Some(text)
 }
 
-fn write(text: &str) -> Result<(), Error> {
+fn write_config_file(text: &str) -> Result<(), Error> {
     // The file may be a symlink that another program manages, so replace the symlink's target.
     let path = fs::canonicalize(CONFIG_FILE).unwrap_or_else(|_| Path::new(CONFIG_FILE).to_owned());
     file::replace(&path, &path.with_extension("new"), text.as_bytes(), Access::Private, Durability::Synced)

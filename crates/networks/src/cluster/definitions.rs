@@ -27,7 +27,7 @@ use crate::properties::is_internal;
 use crate::store;
 
 /// The two names of the driver option that sets the MTU.
-pub const MTU: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
+pub const MTU_OPTION_NAMES: [&str; 2] = ["mtu", "com.docker.network.driver.mtu"];
 
 /// The agent's response to `Find`, `Define` and `Forget`.
 #[derive(Deserialize)]
@@ -51,7 +51,7 @@ pub fn inherit_options(new: &mut NewNetwork) {
         return;
     }
     if let Some(network) = find(&new.name) {
-        complete(new, network);
+        copy_missing_settings(new, network);
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn find(name: &str) -> Option<OverlayDefinition> {
 }
 
 /// Returns the definitions of the other hosts' overlays. The list is empty if the agent is not running.
-pub(crate) fn list() -> Vec<OverlayDefinition> {
+pub(crate) fn list_remote() -> Vec<OverlayDefinition> {
     agent::ask::<NetworksResponse>(&Request::Networks {}).map(|list| list.networks).unwrap_or_default()
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn list() -> Vec<OverlayDefinition> {
 pub fn list_all(runtime: &Runtime) -> Vec<OverlayDefinition> {
     // The agent leaves out the overlays that only this host has, so read those from their files.
     let local = store::read_networks(runtime).unwrap_or_default().networks;
-    let mut overlays = list();
+    let mut overlays = list_remote();
     overlays.extend(local.iter().filter_map(definition));
     overlays.sort_by(|first, second| first.name.cmp(&second.name));
     overlays.dedup_by(|first, second| first.name == second.name);
@@ -88,7 +88,8 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     if let Some(new) = definition(network)
         && let Ok(NetworkResponse { network: Some(current), binding: true }) =
             agent::ask(&Request::Find { name: name.clone() })
-        && let Some(Difference { setting, here, there }) = with_prefixes(new).difference(&with_prefixes(current))
+        && let Some(Difference { setting, here, there }) =
+            with_default_host_prefixes(new).difference(&with_default_host_prefixes(current))
     {
         return Err(Error::config(format!(
             "network {name} exists on other hosts, and its {setting} is {there}, not {here}"
@@ -99,7 +100,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     }
 
     let new_subnets = network.ip_subnets();
-    for other in list().iter().filter(|other| other.name != *name) {
+    for other in list_remote().iter().filter(|other| other.name != *name) {
         let overlaps = |subnet: &&IpNet| new_subnets.iter().any(|new| new.contains(*subnet) || subnet.contains(new));
         if let Some(subnet) = other.subnets.iter().find(overlaps) {
             runtime.warn(format!(
@@ -114,7 +115,7 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
 
 /// If the network comes from `network create` with cnm 0.3.0 or later, fills in the default for each missing
 /// `hostPrefix` (the prefix length of one host's part of a subnet).
-fn with_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
+fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;
     }
@@ -145,7 +146,7 @@ pub fn is_claimed(name: &str) -> bool {
 
 /// Whether the agent has saved the options of one of this host's networks. Before 0.3.0, cnm did not send the options
 /// to the agent.
-pub(crate) fn is_defined(name: &str) -> bool {
+pub(crate) fn has_agent_saved_options(name: &str) -> bool {
     agent_files::has_claim_with_options(name)
 }
 
@@ -163,15 +164,15 @@ pub(crate) fn to_new_network(network: &OverlayDefinition) -> NewNetwork {
         options: flags.options,
         labels: flags.labels,
     };
-    complete(&mut new, network.clone());
+    copy_missing_settings(&mut new, network.clone());
     new
 }
 
 /// Copies each setting that the user has not chosen in `new` from the existing overlay `network`.
-pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
+pub(crate) fn copy_missing_settings(new: &mut NewNetwork, network: OverlayDefinition) {
     new.internal |= network.is_internal() == Some(true);
-    // A `hostPrefix` that differs from the default, if the overlay has one.
-    let prefix = network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
+    let custom_host_prefix =
+        network.host_prefixes.iter().find(|(subnet, prefix)| default_host_prefix(**subnet) != **prefix);
     let mut options = network.options;
     if let Some(Creator::Cnm(flags)) = network.creator {
         options.get_or_insert_with(|| cluster_options(&flags.options));
@@ -202,7 +203,7 @@ pub(crate) fn complete(new: &mut NewNetwork, network: OverlayDefinition) {
         set_missing_option(new, &name, value);
     }
 
-    if let Some((_, prefix)) = prefix
+    if let Some((_, prefix)) = custom_host_prefix
         && new.subnets.iter().all(|new| network.subnets.contains(&new.subnet))
     {
         set_missing_option(new, "hostPrefix", prefix.to_string());
@@ -231,14 +232,17 @@ pub fn define(network: &NetworkConfig) {
         let is_changed = current.difference(&new).is_some() || current.mtu != new.mtu;
         current.version.unwrap_or_default().saturating_add(is_changed.into())
     });
-    send(network, OverlayDefinition { version: Some(version), created: unix_time(SystemTime::now()), ..new });
+    send_definition(
+        network,
+        OverlayDefinition { version: Some(version), created: unix_time(SystemTime::now()), ..new },
+    );
 }
 
 /// Advertises a network that this host had before its agent was started.
 pub(crate) fn define_existing(network: &NetworkConfig) {
     if let Some(overlay) = definition(network) {
         let written = fs::metadata(&network.file).and_then(|file| file.modified());
-        send(network, OverlayDefinition { created: written.ok().and_then(unix_time), ..overlay });
+        send_definition(network, OverlayDefinition { created: written.ok().and_then(unix_time), ..overlay });
     }
 }
 
@@ -246,7 +250,7 @@ fn unix_time(time: SystemTime) -> Option<u64> {
     Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
-fn send(network: &NetworkConfig, overlay: OverlayDefinition) {
+fn send_definition(network: &NetworkConfig, overlay: OverlayDefinition) {
     // Ignore errors: if the agent is not running, the other hosts learn of the network when its first container starts.
     let _ = agent::ask::<NetworkResponse>(&Request::Define(OverlayDefinition {
         creator: creator(network, &overlay),
@@ -264,7 +268,7 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
         Origin::Cnm => {}
     }
 
-    let conflist = Conflist::of(network).ok()?;
+    let conflist = Conflist::from_network(network).ok()?;
     let creator = Creator::Cnm(CreateFlags {
         internal: is_internal(network),
         disable_dns: !network.has_plugin(PluginKind::Dnsname),
@@ -281,6 +285,11 @@ fn creator(network: &NetworkConfig, overlay: &OverlayDefinition) -> Option<Creat
     // name.
     let has_own_address = network.metadata.options.get("underlay").is_some_and(|name| name.parse::<IpAddr>().is_ok());
     (copy.has_same_plugins(&conflist) && !has_own_address).then_some(creator)
+}
+
+/// Whether a network is a valid overlay that uses `overlay-agent`.
+pub(crate) fn is_agent_overlay(network: &NetworkConfig) -> bool {
+    definition(network).is_some()
 }
 
 /// Returns the settings of an overlay that all its hosts must share. `None` unless `network` is a valid overlay that

@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The limit is below the 1.5 seconds for which the agent gossips the message, so the hosts were in contact meanwhile.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
-const TOKEN_SEEDS: usize = 3;
+const MAX_TOKEN_SEEDS: usize = 3;
 
 /// Whether the agent runs after [`init`] or [`join`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Removed {
 /// If the host is in a cluster already, or the agent does not start.
 pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Started), Error> {
     if is_member() {
-        return Err(already_member("`cnm cluster token` prints the token for other hosts"));
+        return Err(already_member_error("`cnm cluster token` prints the token for other hosts"));
     }
     if let Some(address) = address
         && !linux::is_own_address(address)?
@@ -82,7 +82,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
     agent_files::write_first_configuration(&Token {
         port: AGENT_PORT,
         seeds,
-        keys: vec![agent::run(&["--new-key"])?],
+        keys: vec![agent::run_binary(&["--new-key"])?],
     })?;
     let token = token().map_err(|_| {
         // Ignore a failed cleanup: the error below is more useful.
@@ -90,7 +90,7 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
         Error::config("this host has no default route, so the address by which others reach it is unknown")
             .with_details("specify the address: cnm cluster init --address ADDRESS")
     })?;
-    Ok((token, start(runtime)?))
+    Ok((token, start_agent(runtime)?))
 }
 
 /// Joins the cluster that a token describes.
@@ -105,23 +105,24 @@ pub fn init(runtime: &Runtime, address: Option<IpAddr>) -> Result<(Token, Starte
 pub fn join(runtime: &Runtime, token: &Token) -> Result<Started, Error> {
     if !Path::new(CONFIG_FILE).exists() {
         if is_agent_running() {
-            return Err(already_member("overlay-agent runs with another configuration file"));
+            return Err(already_member_error("overlay-agent runs with another configuration file"));
         }
         agent_files::write_configuration(token)?;
-        return start(runtime);
+        return start_agent(runtime);
     }
 
     let current_token = self::token()?;
     // One common key is enough: during a key rotation, the two lists differ.
-    let has_key = current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
+    let has_common_key =
+        current_token.keys == token.keys || current_token.keys.iter().any(|key| token.keys.contains(key));
     if is_unanswered_join(&current_token)? {
         replace_configuration(runtime, &current_token, token)?;
-        return start(runtime);
-    } else if !has_key {
-        return Err(already_member("this host has another key than the token"));
+        return start_agent(runtime);
+    } else if !has_common_key {
+        return Err(already_member_error("this host has another key than the token"));
     }
 
-    let started = start(runtime)?;
+    let started = start_agent(runtime)?;
     if started == Started::Running && !reaches_a_seed(token)? {
         let seeds = Vec::from_iter(token.seeds.iter().map(ToString::to_string)).join(", ");
         match agent_files::add_seeds(&token.seeds) {
@@ -142,7 +143,7 @@ fn replace_configuration(runtime: &Runtime, current_token: &Token, token: &Token
     agent_files::write_configuration(token)?;
     runtime.note(format!("no host has answered to the earlier token, so the new token replaces it in {CONFIG_FILE}"));
     if has_systemd() {
-        // Ignore errors: if the unit is not installed, `start` reports that later.
+        // Ignore errors: if the unit is not installed, `start_agent` reports that later.
         let _ = systemctl(&["stop", agent::PROGRAM]);
     }
     // A reload cannot change the agent's UDP port, so stop the agent if the port differs.
@@ -215,7 +216,7 @@ pub fn wait_for_contact(token: &Token) -> Result<Status, Error> {
 /// # Errors
 /// If the agent's configuration is missing or not valid.
 pub fn token() -> Result<Token, Error> {
-    let token = agent::run(&["--token"])?.parse();
+    let token = agent::run_binary(&["--token"])?.parse();
     let mut token: Token = token.map_err(|reason| {
         Error::internal(format!("overlay-agent's token is not valid: {reason}"))
             .with_details("install the same version of overlay-agent and cnm")
@@ -226,7 +227,7 @@ pub fn token() -> Result<Token, Error> {
     // they are listed with an IPv6 address inside the WireGuard tunnels, which a joining host cannot reach.
     let is_ipv4 = token.seeds[0].is_ipv4();
     let other_hosts = hosts.iter().filter(|host| host.alive && host.address.is_ipv4() == is_ipv4);
-    token.seeds.extend(other_hosts.map(|host| host.address.ip()).take(TOKEN_SEEDS - 1));
+    token.seeds.extend(other_hosts.map(|host| host.address.ip()).take(MAX_TOKEN_SEEDS - 1));
     Ok(token)
 }
 
@@ -283,7 +284,7 @@ fn announce_leaving(runtime: &Runtime) -> Result<Removed, Error> {
 fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
     // Check the agent's overlays: those with a configuration file here, and those in which this host has reserved
     // address ranges.
-    let configured = store::networks(runtime)?.into_iter().filter(|network| definitions::definition(network).is_some());
+    let configured = store::networks(runtime)?.into_iter().filter(definitions::is_agent_overlay);
     let names: BTreeSet<String> =
         configured.map(|network| network.name).chain(agent_files::claimed_networks()).collect();
     let mut host = Linux::open(None)?;
@@ -312,7 +313,7 @@ pub fn remove(host: &str) -> Result<Removed, Error> {
     agent::require(&Request::Remove { host: host.to_owned() })
 }
 
-fn already_member(reason: &str) -> Error {
+fn already_member_error(reason: &str) -> Error {
     let msg = format!("this host is in a cluster already, or has an unfinished {CONFIG_FILE}");
     Error::config(msg).with_details(format!("{reason}; `cnm cluster leave` leaves the cluster and deletes the file"))
 }
@@ -327,13 +328,13 @@ fn is_agent_running() -> bool {
 }
 
 /// Starts the agent, and advertises the overlays that this host has already.
-fn start(runtime: &Runtime) -> Result<Started, Error> {
+fn start_agent(runtime: &Runtime) -> Result<Started, Error> {
     if has_systemd() {
         systemctl(&["enable", agent::PROGRAM]).map_err(|error| {
             Error::from(error)
                 .with_details("`cnm install` installs the unit; then run: systemctl enable --now overlay-agent")
         })?;
-        // `systemctl start` returns when the agent is ready, or has failed.
+        // `systemctl start` blocks until the agent is ready, or has failed.
         systemctl(&["start", agent::PROGRAM]).map_err(|error| Error::from(error).with_details(agent::diagnose()))?;
         // Docker calls cnm's overlay driver through `cnm-overlay.socket`.
         if programs::find("dockerd", "docker.io").is_ok()

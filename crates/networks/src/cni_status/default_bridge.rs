@@ -9,24 +9,24 @@ use crate::store::subnets::{find_overlap, of_host};
 /// The name of the built-in network.
 pub(crate) const NAME: &str = "bridge";
 /// The name of the built-in network's bridge device.
-const LINK: &str = "cnm0";
+const BRIDGE_DEVICE: &str = "cnm0";
 
 /// Whether a network is the built-in `bridge`, which the user can replace with
 /// `cnm network create --subnet SUBNET bridge`.
-pub(crate) fn is_replaceable(network: &NetworkConfig) -> bool {
+pub(crate) fn is_built_in_bridge(network: &NetworkConfig) -> bool {
     network.name == NAME && network.is_built_in()
 }
 
 /// Replaces the advice in a plugin's `error` if `network` is the built-in `bridge` and overlaps one of the host's
 /// subnets. The new advice is `cnm network create --subnet`, because a built-in network has no file to edit.
 pub(crate) fn explain(network: &NetworkConfig, error: Error) -> Error {
-    if !is_replaceable(network) {
+    if !is_built_in_bridge(network) {
         return error;
     }
     let mut used = of_host().unwrap_or_default();
     // Ignore the addresses and routes of the network's own bridge. `user` is a description that ends with the link's
     // name, like `address 10.0.0.1/24 of eth0`.
-    used.retain(|subnet| !subnet.user.ends_with(&format!(" {LINK}")));
+    used.retain(|subnet| !subnet.user.ends_with(&format!(" {BRIDGE_DEVICE}")));
     match network.ip_subnets().iter().find_map(|subnet| find_overlap(&used, subnet)) {
         Some(other) => error.with_details(format!(
             "the built-in network {NAME} overlaps the {}; give it another subnet: cnm network create --subnet \

@@ -10,7 +10,7 @@ use linux::Linux;
 use model::{Family, Kernel, Netns};
 
 use crate::new_network::error::NetworkError;
-use crate::new_network::options::name_option;
+use crate::new_network::options::replace_key_with_option;
 use libcni::configuration::NetworkConfig;
 use libcni::runtime::is_rootless_podman;
 
@@ -45,14 +45,14 @@ fn check_address(
     let Some(address) = address.filter(|address| !address.is_unspecified()) else { return Ok(()) };
     // Search the interfaces' addresses, and also look for a local route. Neither is enough alone: the route lookup
     // misses addresses in a VRF, and no interface lists a local address like 127.0.0.2.
-    let listed = Linux::open(None).and_then(|mut host| host.all_addresses(Netns::Host)).map_err(Error::from)?;
-    if listed.iter().all(|(_, other)| other.addr() != address)
+    let host_addresses = Linux::open(None).and_then(|mut host| host.all_addresses(Netns::Host)).map_err(Error::from)?;
+    if host_addresses.iter().all(|(_, other)| other.addr() != address)
         && !linux::is_own_address(address).map_err(Error::from)?
     {
         let msg = format!("{key}: this host does not have the address {address}, so {effect}");
         let error = Error::new(Code::LimitedConnectivity, msg)
             .with_details("add the address to an interface, or create the network with one that `ip address` shows");
-        return Err(name_option(error, &network.metadata.options, None));
+        return Err(replace_key_with_option(error, &network.metadata.options, None));
     }
     Ok(())
 }

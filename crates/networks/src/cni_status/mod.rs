@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use system::process::is_root;
 
 use crate::cni_status::host_addresses::check_host_addresses;
-use crate::new_network::options::name_option;
+use crate::new_network::options::replace_key_with_option;
 use crate::privileges::require_root;
 
 /// Checks that a network and this host are ready for new containers.
@@ -22,18 +22,18 @@ use crate::privileges::require_root;
 /// # Errors
 /// The first problem that the checks find.
 pub fn check_network(runtime: &Runtime, network: &NetworkConfig) -> Result<bool, Error> {
-    // `name_option` makes an error name the user's option (`parent`) instead of the plugin's key (`master`).
-    let has_status = check_plugins(runtime, network)
-        .map_err(|error| name_option(default_bridge::explain(network, error), &network.metadata.options, None))?;
+    let all_called = check_plugins(runtime, network).map_err(|error| {
+        replace_key_with_option(default_bridge::explain(network, error), &network.metadata.options, None)
+    })?;
     check_host_addresses(network)?;
-    Ok(has_status)
+    Ok(all_called)
 }
 
 /// Calls STATUS of a network's plugins, and returns whether all of them were called.
 ///
 /// STATUS exists since CNI 1.1.0. If the network has a lower `cniVersion`, a plugin is skipped in two cases:
 /// - The user is not root.
-/// - `request_of_1_1_0` cannot build a 1.1.0 request for the plugin.
+/// - `gc_or_status_request` cannot build a 1.1.0 request for the plugin.
 ///
 /// # Errors
 /// The error of the first plugin that is not ready. With `cniVersion` 1.1.0 or later, also if the user is not root.
@@ -47,7 +47,7 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
     }
     let mut all_called = true;
     for plugin in &network.plugins {
-        match request_of_1_1_0(runtime, network, plugin)? {
+        match gc_or_status_request(runtime, network, plugin)? {
             Some(mut request) if is_root() => {
                 // With this key, STATUS includes problems that limit connectivity without making ADD fail.
                 request[ALL_PROBLEMS] = true.into();
@@ -67,14 +67,14 @@ pub(crate) fn check_plugins(runtime: &Runtime, network: &NetworkConfig) -> Resul
 ///
 /// # Errors
 /// If a plugin does not exist, or does not support the version of the network.
-pub(crate) fn request_of_1_1_0(
+pub(crate) fn gc_or_status_request(
     runtime: &Runtime,
     network: &NetworkConfig,
     plugin: &Plugin,
 ) -> Result<Option<Value>, Error> {
     let mut request = plugin.request(network);
-    let is_own = runtime.is_own_plugin(&plugin.name);
-    if is_own {
+    let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
+    if is_cnm_plugin {
         // This key keeps the plugin from passing GC or STATUS on to a third-party IPAM plugin.
         request[OWN_IPAM_ONLY] = true.into();
     }
@@ -87,7 +87,7 @@ pub(crate) fn request_of_1_1_0(
                 return Ok(None);
             }
         }
-        if !is_own {
+        if !is_cnm_plugin {
             return Ok(None);
         }
         request["cniVersion"] = Version::V1_1_0.as_str().into();
@@ -114,10 +114,10 @@ fn supported_versions(
     // Send dummy values for `CNI_NETNS` and `CNI_IFNAME`, like Go's libcni, because some plugins require these
     // variables even for VERSION.
     let variables = ContainerVariables { netns: "dummy".into(), ifname: "dummy".into(), ..Default::default() };
-    let answer =
+    let response =
         runtime.call(Command::Version.as_str(), plugin, &json!({"cniVersion": network.version}), &variables)?;
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let supported = answer["supportedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let response: Value = serde_json::from_slice(&response).unwrap_or_default();
+    let supported = response["supportedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let supported: Vec<Version> = supported.filter_map(Version::from_text).collect();
     if supported.contains(&version) {
         return Ok(supported);

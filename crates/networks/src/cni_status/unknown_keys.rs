@@ -16,29 +16,29 @@ pub(crate) fn warn(runtime: &Runtime, network: &NetworkConfig) {
             warn_of_plugin(runtime, &plugin.name, &Node::root(&plugin.conf), keys);
         }
         if let Some(ipam) = plugin.ipam()
-            && let Some(kind) = ipam.name()
-            && let Some(mut ipam_keys) = runtime.supported_keys(kind)
+            && let Some(plugin_name) = ipam.name()
+            && let Some(mut ipam_keys) = runtime.supported_keys(plugin_name)
         {
             // Some keys in the `ipam` object are meant for the main plugin, not for the IPAM plugin. The main plugin
             // declares them with a prefix, like `ipam.hostPrefix`. Count them as known.
             let read_by_plugin = keys.iter().flatten().filter_map(|key| key.strip_prefix("ipam."));
             ipam_keys.extend(read_by_plugin.map(str::to_owned));
-            warn_of_plugin(runtime, kind, ipam.node(), &ipam_keys);
+            warn_of_plugin(runtime, plugin_name, ipam.node(), &ipam_keys);
         }
     }
 }
 
-/// Reports a warning for each key in the configuration of the plugin `kind` that is neither in `keys` nor common to all
-/// plugins.
-fn warn_of_plugin(runtime: &Runtime, kind: &str, conf: &Node<'_>, keys: &[String]) {
+/// Reports a warning for each key in the configuration of the plugin `plugin_name` that is neither in `keys` nor common
+/// to all plugins.
+fn warn_of_plugin(runtime: &Runtime, plugin_name: &str, conf: &Node<'_>, keys: &[String]) {
     let known: Vec<&str> = keys.iter().map(String::as_str).chain(COMMON_KEYS.iter().copied()).collect();
     let mut unknown: Vec<&str> = conf.entries().unwrap_or_default().into_iter().map(|(key, _)| key).collect();
     unknown.retain(|key| !known.iter().any(|known| same_key(key, known)));
     unknown.sort_unstable();
     for key in unknown {
         match most_similar(key, &known) {
-            Some(known) => runtime.warn(format!("{kind}: unknown key {key:?}; did you mean {known:?}?")),
-            None => runtime.warn(format!("{kind}: unknown key {key:?}; the plugin ignores it")),
+            Some(known) => runtime.warn(format!("{plugin_name}: unknown key {key:?}; did you mean {known:?}?")),
+            None => runtime.warn(format!("{plugin_name}: unknown key {key:?}; the plugin ignores it")),
         }
     }
 }

@@ -78,7 +78,7 @@ impl<'a> Connector<'a> {
         let ifname_state = if has_interface { IfnameState::Taken } else { IfnameState::Free };
         let result = attach(self.runtime, network, attachment, ifname_state)?;
 
-        let ordered = GatewayOrder::of(attachment, &self.attachments).map_or(Ok(()), |order| order.apply());
+        let ordered = GatewayOrder::for_sandbox_of(attachment, &self.attachments).map_or(Ok(()), |order| order.apply());
         let finished = ordered.and_then(|()| finish(result.clone()));
         if finished.is_err() {
             detach(self.runtime, &Attachment { result: Some(result), ..attachment.clone() })?;

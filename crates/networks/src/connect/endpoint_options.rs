@@ -111,7 +111,7 @@ impl DriverOptions {
         }
         self.check_ipv6(&network)?;
 
-        let mut conflist = Conflist::of(&network)?;
+        let mut conflist = Conflist::from_network(&network)?;
         conflist.add_endpoint_sysctls(&self.sysctls);
         if let Some(priority) = gw_priority {
             conflist.set_gateway_priority(priority);
@@ -162,7 +162,7 @@ mod tests {
         for plugins in [json!([{"type": "bridge"}]), json!([{"type": "bridge"}, {"type": "tuning"}])] {
             let list = json!({"name": "web", "plugins": plugins}).to_string();
             let network = NetworkConfig::from_saved(list.as_bytes(), "/nonexistent".as_ref()).unwrap();
-            let mut conflist = Conflist::of(&network).unwrap();
+            let mut conflist = Conflist::from_network(&network).unwrap();
             conflist.add_endpoint_sysctls(&options.sysctls);
             assert_eq!(conflist["plugins"], json!([{"type": "bridge"}, {"type": "tuning", "sysctl": expected}]));
         }

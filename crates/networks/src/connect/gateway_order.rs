@@ -31,11 +31,12 @@ pub(crate) struct GatewayOrder<'a> {
 }
 
 impl<'a> GatewayOrder<'a> {
-    /// Collects the gateway priorities in the sandbox of `attachment`, from `all` attachments of the host. Returns
+    /// Collects the gateway priorities in the sandbox of `attachment`, from `host_attachments`. Returns
     /// `None` if every priority is the default 0.
-    pub(crate) fn of(attachment: &'a Attachment, all: &'a [Attachment]) -> Option<Self> {
+    pub(crate) fn for_sandbox_of(attachment: &'a Attachment, host_attachments: &'a [Attachment]) -> Option<Self> {
         let sandbox = Sandbox::at(&attachment.netns);
-        let others = all.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
+        let others =
+            host_attachments.iter().filter(|other| sandbox.is_at(&other.netns) && other.ifname != attachment.ifname);
         let attachments: Vec<_> = once(attachment)
             .chain(others)
             .map(|attachment| (attachment, gateway_priority(&attachment.config)))
@@ -44,7 +45,7 @@ impl<'a> GatewayOrder<'a> {
     }
 
     /// Returns the attachments and their priorities, keyed by interface index.
-    fn by_link(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a Attachment, i64)>, Error> {
+    fn attachments_by_ifindex(&self, kernel: &mut Linux) -> Result<BTreeMap<u32, (&'a Attachment, i64)>, Error> {
         let mut links = BTreeMap::new();
         for (attachment, priority) in &self.attachments {
             if let Some(link) = kernel.link(Netns::Sandbox, &LinkName::Name(attachment.ifname.clone()))? {
@@ -60,18 +61,20 @@ impl<'a> GatewayOrder<'a> {
     /// such as a VPN's, are ignored.
     pub(crate) fn find_difference(&self) -> Result<Option<Error>, Error> {
         let mut kernel = self.sandbox.open()?;
-        let links = self.by_link(&mut kernel)?;
+        let links = self.attachments_by_ifindex(&mut kernel)?;
         let routes = kernel.default_routes(Netns::Sandbox)?;
         let routes: Vec<_> = routes.iter().filter_map(|route| Some((route, *links.get(&route.link)?))).collect();
 
-        for (route, (wanted, gw_priority)) in &routes {
+        let (checked_attachment, _) = self.attachments[0];
+        for (route, (preferred, gw_priority)) in &routes {
             for (other_route, (other, other_gw_priority)) in &routes {
                 let other_wins = other_route.family == route.family && other_route.priority <= route.priority;
-                if other_wins && other_gw_priority < gw_priority && [*wanted, *other].contains(&self.attachments[0].0) {
-                    let wanted = &wanted.network;
+                let involves_checked = [*preferred, *other].contains(&checked_attachment);
+                if other_wins && other_gw_priority < gw_priority && involves_checked {
+                    let preferred = &preferred.network;
                     let other = &other.network;
                     let msg = format!(
-                        "the default route of {other} takes precedence over {wanted}, whose --gw-priority is higher"
+                        "the default route of {other} takes precedence over {preferred}, whose --gw-priority is higher"
                     );
                     return Ok(Some(Error::new(DIFFERENCE, msg)));
                 }
@@ -83,7 +86,7 @@ impl<'a> GatewayOrder<'a> {
     /// Orders the default routes by gateway priority. Routes with the same priority keep their order.
     pub(crate) fn apply(&self) -> Result<(), Error> {
         let mut kernel = self.sandbox.open()?;
-        let links = self.by_link(&mut kernel)?;
+        let links = self.attachments_by_ifindex(&mut kernel)?;
         // An interface that no CNI network has created gets the default gateway priority, 0.
         let gw_priority_of = |link: u32| links.get(&link).map_or(0, |(_, priority)| *priority);
         for family in Family::BOTH {
@@ -120,13 +123,14 @@ fn default_routes(kernel: &mut Linux, family: Family) -> Result<Vec<Route>, Erro
 
 /// Returns strictly increasing metrics for `routes`, without lowering any route's metric.
 fn raised_metrics(routes: &[Route]) -> Vec<u32> {
-    let mut next = 0;
-    let raise = |route: &Route| {
-        let metric = route.priority.max(next);
-        next = metric.saturating_add(1);
-        metric
-    };
-    routes.iter().map(raise).collect()
+    let mut metrics = Vec::new();
+    let mut min_metric = 0;
+    for route in routes {
+        let metric = route.priority.max(min_metric);
+        metrics.push(metric);
+        min_metric = metric.saturating_add(1);
+    }
+    metrics
 }
 
 #[cfg(test)]

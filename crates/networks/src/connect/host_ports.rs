@@ -21,12 +21,16 @@ const DNS_PORT: u16 = 53;
 /// Fails if a process listens on a host port of `mappings`, or if another container publishes the port.
 ///
 /// `held` lists the ports that other containers publish with nftables or iptables. The plugin `portmap` also looks for
-/// such conflicts, but it reads the rules of only one of these two backends. `default` is the host address at which the
-/// network publishes mappings without `hostIP`.
-pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: &[HeldPort<'_>]) -> Result<(), Error> {
+/// such conflicts, but it reads the rules of only one of these two backends. `default_host_ip` is the host address at
+/// which the network publishes mappings without `hostIP`.
+pub(crate) fn check_host_ports(
+    mappings: &Value,
+    default_host_ip: Option<IpAddr>,
+    held: &[HeldPort<'_>],
+) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
     // their gateway addresses. Those sockets must not prevent publishing port 53.
-    let resolver = dns::gateways()?;
+    let resolver_addresses = dns::gateways()?;
     for mapping in mappings.as_array().into_iter().flatten() {
         // Skip invalid values here: `portmap` reports them.
         let text = |key: &str| mapping_field(mapping, key).as_str().unwrap_or_default().to_ascii_lowercase();
@@ -34,22 +38,13 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
             continue;
         };
         let protocol = Some(text("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or_else(|| "tcp".into());
-        let is_used = |ip: IpAddr| {
-            let address = SocketAddr::new(ip, port);
-            let result = match &*protocol {
-                "tcp" => TcpListener::bind(address).map(drop),
-                "udp" => UdpSocket::bind(address).map(drop),
-                _ => Ok(()),
-            };
-            result.is_err_and(|error| error.kind() == AddrInUse)
-        };
 
         let host_ip = match text("hostIP").as_str() {
-            "" => default,
+            "" => default_host_ip,
             address => address.parse().ok(),
         };
-        let is_same = |other: &&HeldPort<'_>| other.port.port == port && other.port.protocol.as_str() == protocol;
-        if let Some(other) = held.iter().filter(is_same).find(|other| other.is_at(host_ip)) {
+        let is_same_port = |other: &&HeldPort<'_>| other.port.port == port && other.port.protocol.as_str() == protocol;
+        if let Some(other) = held.iter().filter(is_same_port).find(|other| other.collides_at(host_ip)) {
             let msg = format!(
                 "port {port}/{protocol} is published by another container, {}",
                 container::describe(other.holder)
@@ -58,18 +53,7 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
                 .with_details("choose another port or address of the host, or stop that container"));
         }
 
-        let used = match host_ip {
-            Some(ip) if !ip.is_unspecified() => Some(ip).filter(|ip| is_used(*ip)),
-            // Binding the wildcard address fails if a process listens on the port at any address. But a listener at an
-            // address like 127.0.0.53 is no conflict. So if the bind fails, test each address at which the port will be
-            // published.
-            _ if [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()].into_iter().any(is_used) => {
-                let is_resolver = |ip: &IpAddr| port == DNS_PORT && resolver.contains(ip);
-                published_addresses()?.into_iter().find(|ip| !is_resolver(ip) && is_used(*ip))
-            }
-            _ => None,
-        };
-        if let Some(ip) = used {
+        if let Some(ip) = find_listener(&protocol, host_ip, port, &resolver_addresses)? {
             let msg = format!("port {port}/{protocol} of the host is in use: a program listens at {ip}");
             return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
                 "choose another port of the host, or stop the program; `ss -lnp 'sport = :{port}'` shows it"
@@ -77,6 +61,46 @@ pub(crate) fn check_host_ports(mappings: &Value, default: Option<IpAddr>, held: 
         }
     }
     Ok(())
+}
+
+/// Returns an address at which a process listens on a port that is to be published at `host_ip`. If `host_ip` is `None`
+/// or a wildcard, tests all [`published_addresses`], but ignores port 53 of the `resolver_addresses`.
+fn find_listener(
+    protocol: &str,
+    host_ip: Option<IpAddr>,
+    port: u16,
+    resolver_addresses: &[IpAddr],
+) -> Result<Option<IpAddr>, Error> {
+    if let Some(ip) = host_ip
+        && !ip.is_unspecified()
+    {
+        return Ok(is_port_in_use(protocol, ip, port).then_some(ip));
+    }
+
+    // Binding the wildcard address fails if a process listens on the port at any address. But a listener at an address
+    // like 127.0.0.53 is no conflict. So if the bind fails, test each address at which the port will be published.
+    let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    if !wildcards.into_iter().any(|ip| is_port_in_use(protocol, ip, port)) {
+        return Ok(None);
+    }
+    for ip in published_addresses()? {
+        let is_resolver = port == DNS_PORT && resolver_addresses.contains(&ip);
+        if !is_resolver && is_port_in_use(protocol, ip, port) {
+            return Ok(Some(ip));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether binding a TCP or UDP port fails with EADDRINUSE. Always false for other protocols.
+fn is_port_in_use(protocol: &str, ip: IpAddr, port: u16) -> bool {
+    let address = SocketAddr::new(ip, port);
+    let result = match protocol {
+        "tcp" => TcpListener::bind(address).map(drop),
+        "udp" => UdpSocket::bind(address).map(drop),
+        _ => Ok(()),
+    };
+    result.is_err_and(|error| error.kind() == AddrInUse)
 }
 
 /// Returns the addresses at which a port without `hostIP` is published: all host addresses except IPv6 link-local

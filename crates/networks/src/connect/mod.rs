@@ -36,7 +36,7 @@ use crate::connect::target::{ResolvedSelector, Selector};
 use crate::create::remote_overlays;
 use crate::new_network::INTERFACE_PREFIX;
 use crate::properties::DEFAULT_IFNAME;
-use crate::trace::probes::{self, Ports};
+use crate::trace::probes::{self, ProbedPorts};
 use crate::{held_ports, store};
 
 /// The options of `cnm connect`, which are modelled on `docker network connect`.
@@ -73,22 +73,22 @@ pub fn connect(
 
     // Read the network under its lock: another command may be removing it.
     let mut connector = Connector::lock(runtime, &target.network, LockMode::Shared, &target.sandbox.path)?;
-    let network = store::needed_network(runtime, &target.network)?;
+    let network = store::network_or_suggest_create(runtime, &target.network)?;
     let network = driver_options.apply(runtime, network, options.gw_priority)?;
     // Fail early if the network has an unknown `cniVersion`.
     network.known_version()?;
     // Find all plugins first, so that ADD does not fail in the middle because one is missing.
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
     unknown_keys::warn(&runtime.for_network(&network), &network);
-    target.check_container()?;
+    target.check_container_is_running()?;
 
-    let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_PREFIX, String::as_str);
+    let prefix = network.metadata.options.get(INTERFACE_PREFIX).map_or(DEFAULT_IFNAME_PREFIX, String::as_str);
     let ifname = choose_ifname(&target, &connector.attachments, prefix)?;
     if let Some(earlier) = target.find_by_interface(&connector.attachments, &ifname).cloned() {
         remove_earlier_attachment(runtime, &mut connector, &target, &earlier, prefix)?;
     }
 
-    check_none(runtime, &target, &network, &connector.attachments)?;
+    check_network_none_is_alone(runtime, &target, &network, &connector.attachments)?;
     let mut attachment = Attachment { config: network.bytes.clone(), ..target.attachment(&ifname) };
     add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut attachment)?;
     publish::add_ports(&network, &options.publish, &connector.attachments, &mut attachment)?;
@@ -112,7 +112,7 @@ pub fn connect(
 }
 
 /// The prefix of interface names, unless the network configures another prefix.
-const DEFAULT_PREFIX: &str = "eth";
+const DEFAULT_IFNAME_PREFIX: &str = "eth";
 
 /// Chooses the interface name. In order of preference: the value of `--ifname`, the interface that already connects the
 /// sandbox to this network, or the first unused name of `{prefix}0`, `{prefix}1`, …
@@ -130,17 +130,18 @@ fn default_host_ip(network: &NetworkConfig) -> Option<IpAddr> {
 }
 
 /// Checks that the network `none` is not combined with another network in one container. Docker refuses that, too.
-fn check_none(
+fn check_network_none_is_alone(
     runtime: &Runtime,
     target: &ResolvedSelector<'_>,
     network: &NetworkConfig,
     attachments: &[Attachment],
 ) -> Result<(), Error> {
-    let is_none = |network: &NetworkConfig| network.main_plugin().kind() == PluginKind::Null;
-    let mut others =
+    let is_network_none = |network: &NetworkConfig| network.main_plugin().kind() == PluginKind::Null;
+    let mut other_attachments =
         attachments.iter().filter(|other| other.network != network.name && target.sandbox.is_at(&other.netns));
-    let conflict =
-        others.find(|other| is_none(network) || network_of(runtime, other).is_ok_and(|other| is_none(&other)));
+    let conflict = other_attachments.find(|other| {
+        is_network_none(network) || network_of(runtime, other).is_ok_and(|other| is_network_none(&other))
+    });
     let Some(Attachment { network: other, .. }) = conflict else { return Ok(()) };
     let sandbox = &target.selector.sandbox;
     let msg = format!("{sandbox} is connected to network {other}, which cannot be combined with {}", network.name);
@@ -176,11 +177,11 @@ fn add_settings(
     name: Option<&str>,
     attachment: &mut Attachment,
 ) -> Result<(), Error> {
-    let accepts = |capability: &str| {
+    let has_capability = |capability: &str| {
         network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|accepted| accepted == capability))
     };
     let Attachment { args, capabilities, .. } = attachment;
-    for capability in capabilities.keys().filter(|capability| !accepts(capability)) {
+    for capability in capabilities.keys().filter(|capability| !has_capability(capability)) {
         let advice = if capability == "portMappings" {
             "to publish ports, use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
                 .to_owned()
@@ -205,7 +206,7 @@ fn add_settings(
     let ips: Vec<String> = options.ips.iter().map(ToString::to_string).collect();
     match &ips[..] {
         [] => {}
-        _ if accepts("ips") => {
+        _ if has_capability("ips") => {
             capabilities.insert("ips".into(), json!(ips));
         }
         [ip] => add_argument("IP", ip),
@@ -215,18 +216,18 @@ fn add_settings(
         }
     }
     match &options.mac {
-        Some(mac) if accepts("mac") => {
+        Some(mac) if has_capability("mac") => {
             capabilities.insert("mac".into(), json!(mac.to_string()));
         }
         Some(mac) => add_argument("MAC", &mac.to_string()),
         None => {}
     }
 
-    let has_container_dns = accepts("aliases") || network.has_plugin(PluginKind::Dnsname);
+    let has_container_dns = has_capability("aliases") || network.has_plugin(PluginKind::Dnsname);
     if has_container_dns && let Some(name) = name {
         add_argument(POD_NAME, name);
     }
-    if accepts("aliases") {
+    if has_capability("aliases") {
         if !options.aliases.is_empty() {
             capabilities.insert("aliases".into(), json!({&network.name: options.aliases}));
         }
@@ -257,9 +258,10 @@ fn remove_earlier_attachment(
     }
     if target.sandbox.has_interface(ifname)? {
         let msg = format!("{ifname} of {sandbox} is already connected to network {network}");
-        let free = target.sandbox.free_ifname(prefix)?;
+        let free_ifname = target.sandbox.free_ifname(prefix)?;
         return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
-            "disconnect it with `cnm disconnect {network} {sandbox} --ifname {ifname}`, or use another interface: --ifname {free}"
+            "disconnect it with `cnm disconnect {network} {sandbox} --ifname {ifname}`, or use another \
+             interface: --ifname {free_ifname}"
         )));
     }
     if *network == target.network {
@@ -377,7 +379,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
     let is_checked = PluginChain::new(&runtime.for_network(&network), &network, &located)?.check()?;
     // Check that the container's default routes are ordered by their networks' `--gw-priority`.
     if is_checked
-        && let Some(order) = GatewayOrder::of(&attachment, &attachments)
+        && let Some(order) = GatewayOrder::for_sandbox_of(&attachment, &attachments)
         && let Some(difference) = order.find_difference()?
     {
         return Err(difference.with_details("`cnm repair` restores the order"));
@@ -385,8 +387,8 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
 
     // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or
     // catch-all rule drops the packets. If a more specific rule drops them, assume that the administrator wants that.
-    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), Ports::None);
-    if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_by_default) {
+    let probes = probes::run(std::slice::from_ref(&network), std::slice::from_ref(&attachment), ProbedPorts::None);
+    if let Some(cut_off) = probes.cut_off.into_iter().find(|cut_off| cut_off.is_default_drop) {
         return Err(cut_off.error);
     }
     check_host_addresses(&network)?;

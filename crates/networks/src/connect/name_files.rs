@@ -70,9 +70,9 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
     // A result without `cniVersion` is parsed as version 0.1.0.
     for result in attachments.filter_map(|attachment| parse_result(attachment.result.as_ref()?, Version::V0_1_0).ok()) {
         let dns = result.dns;
-        add_new(&mut servers, dns.nameservers);
-        add_new(&mut search, dns.search.into_iter().chain([dns.domain]));
-        add_new(&mut options, dns.options);
+        append_missing_words(&mut servers, dns.nameservers);
+        append_missing_words(&mut search, dns.search.into_iter().chain([dns.domain]));
+        append_missing_words(&mut options, dns.options);
     }
     // Put cnm's resolver first: it knows the names in all networks, and glibc does not ask the next server after
     // NXDOMAIN.
@@ -87,7 +87,7 @@ fn resolv_conf<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Option<
 
 /// Appends the words that `list` lacks. Skips values with spaces or control characters, with which a DHCP server could
 /// inject lines into `resolv.conf`.
-fn add_new(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
+fn append_missing_words(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
     for word in words {
         if !word.is_empty() && word.chars().all(|character| character.is_ascii_graphic()) && !list.contains(&word) {
             list.push(word);
@@ -96,9 +96,9 @@ fn add_new(list: &mut Vec<String>, words: impl IntoIterator<Item = String>) {
 }
 
 /// Returns the host's `nsswitch.conf`, changed so that host names come only from `/etc/hosts` and DNS.
-fn nsswitch_conf(of_host: &str) -> String {
-    let others = of_host.lines().filter(|line| !line.trim_start().starts_with("hosts:"));
-    others.chain(["hosts: files dns"]).map(|line| format!("{line}\n")).collect()
+fn nsswitch_conf(host_file: &str) -> String {
+    let other_lines = host_file.lines().filter(|line| !line.trim_start().starts_with("hosts:"));
+    other_lines.chain(["hosts: files dns"]).map(|line| format!("{line}\n")).collect()
 }
 
 fn write(directory: &Path, resolv_conf: &str) -> io::Result<()> {
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn only_the_sources_of_host_names_are_changed() {
-        let of_host = "passwd: files sss\nhosts: files resolve [!UNAVAIL=return] dns\n";
-        assert_eq!(nsswitch_conf(of_host), "passwd: files sss\nhosts: files dns\n");
+        let host_file = "passwd: files sss\nhosts: files resolve [!UNAVAIL=return] dns\n";
+        assert_eq!(nsswitch_conf(host_file), "passwd: files sss\nhosts: files dns\n");
     }
 }

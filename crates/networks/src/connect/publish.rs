@@ -75,14 +75,14 @@ fn parse_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
 }
 
 /// Adds the requested ports to a new attachment's `portMappings`. When it chooses a free host port, it skips the ports
-/// that the attachments in `others` publish.
+/// that the attachments in `other_attachments` publish.
 ///
 /// # Errors
 /// If the network cannot publish ports, or a range has no free port.
 pub(super) fn add_ports(
     network: &NetworkConfig,
     requests: &[Publish],
-    others: &[Attachment],
+    other_attachments: &[Attachment],
     attachment: &mut Attachment,
 ) -> Result<(), Error> {
     if requests.is_empty() {
@@ -93,12 +93,16 @@ pub(super) fn add_ports(
             .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
 
-    let mut added = mappings(attachment).to_vec();
-    let saved =
-        others.iter().flat_map(mappings).chain(&added).filter_map(|one| mapping_field(one, "hostPort").as_u64());
-    let fixed =
-        requests.iter().flat_map(|one| one.container_ports.clone().filter_map(|port| one.fixed_host_port(port)));
-    let mut taken: HashSet<u64> = saved.chain(fixed.map(u64::from)).collect();
+    let mut all_mappings = mappings(attachment).to_vec();
+    let published_ports = other_attachments
+        .iter()
+        .flat_map(mappings)
+        .chain(&all_mappings)
+        .filter_map(|mapping| mapping_field(mapping, "hostPort").as_u64());
+    let requested_ports = requests
+        .iter()
+        .flat_map(|request| request.container_ports.clone().filter_map(|port| request.fixed_host_port(port)));
+    let mut taken_ports: HashSet<u64> = published_ports.chain(requested_ports.map(u64::from)).collect();
     for request in requests {
         let mut candidates = request.host_ports.clone().unwrap_or(EPHEMERAL_PORTS);
         let no_free_port = Error::config(format!(
@@ -108,18 +112,19 @@ pub(super) fn add_ports(
         ))
         .with_details("choose other host ports, or stop a container or program that uses one of these");
         for port in request.container_ports.clone() {
-            // A port is free if no container publishes it (`taken`) and no process listens on it (`check_host_ports`).
+            // A port is free if no container publishes it (`taken_ports`) and no process listens on it
+            // (`check_host_ports`).
             let is_free = |host_port: &u16| {
-                !taken.contains(&u64::from(*host_port))
+                !taken_ports.contains(&u64::from(*host_port))
                     && check_host_ports(&json!([request.mapping(*host_port, port)]), None, &[]).is_ok()
             };
             let host_port = request.fixed_host_port(port).or_else(|| candidates.find(is_free));
             let host_port = host_port.ok_or_else(|| no_free_port.clone())?;
-            taken.insert(host_port.into());
-            added.push(request.mapping(host_port, port));
+            taken_ports.insert(host_port.into());
+            all_mappings.push(request.mapping(host_port, port));
         }
     }
-    attachment.capabilities.insert("portMappings".into(), Value::Array(added));
+    attachment.capabilities.insert("portMappings".into(), Value::Array(all_mappings));
     Ok(())
 }
 

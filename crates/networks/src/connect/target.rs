@@ -81,7 +81,7 @@ impl<'a> ResolvedSelector<'a> {
     ///
     /// # Errors
     /// [`Code::UnknownContainer`] if the namespace does not have the container's interface.
-    pub(crate) fn check_container(&self) -> Result<(), Error> {
+    pub(crate) fn check_container_is_running(&self) -> Result<(), Error> {
         match &self.container_ifname {
             Some(ifname) if !self.sandbox.has_interface(ifname)? => {
                 let name = &self.selector.sandbox;
@@ -112,12 +112,12 @@ impl<'a> ResolvedSelector<'a> {
     /// Finds this sandbox's attachments to the network. They match by container id. If the user has given no id, they
     /// also match by namespace path, which finds other runtimes' attachments.
     pub(crate) fn find_attachments<'b>(&self, attachments: &'b [Attachment]) -> Vec<&'b Attachment> {
-        let is_here = |attachment: &&Attachment| {
+        let is_match = |attachment: &&Attachment| {
             attachment.network == self.network
                 && (attachment.container_id == self.container_id
                     || (self.selector.id.is_none() && self.sandbox.is_at(&attachment.netns)))
         };
-        let mut selected: Vec<&Attachment> = attachments.iter().filter(is_here).collect();
+        let mut selected: Vec<&Attachment> = attachments.iter().filter(is_match).collect();
         // Put the matches by container id before the matches by path.
         selected.sort_by_key(|attachment| attachment.container_id != self.container_id);
         selected
@@ -126,10 +126,10 @@ impl<'a> ResolvedSelector<'a> {
     /// Finds the attachment that uses the interface `ifname` of this sandbox, in any network. Prefers the selected
     /// network.
     pub(crate) fn find_by_interface<'b>(&self, attachments: &'b [Attachment], ifname: &str) -> Option<&'b Attachment> {
-        let is_here = |other: &&Attachment| {
+        let is_match = |other: &&Attachment| {
             other.ifname == ifname && (other.container_id == self.container_id || self.sandbox.is_at(&other.netns))
         };
-        attachments.iter().filter(is_here).min_by_key(|other| other.network != self.network)
+        attachments.iter().filter(is_match).min_by_key(|other| other.network != self.network)
     }
 
     /// Finds the saved attachment that the command line means. `command` is for the error message.
@@ -146,15 +146,15 @@ impl<'a> ResolvedSelector<'a> {
         let Selector { sandbox, ifname, id, args, capabilities, .. } = self.selector;
         let saved = self.find_attachments(attachments);
         // Without `--ifname`, the choice is clear only if all saved attachments have the same interface.
-        let wanted = saved.iter().position(|attachment| match ifname {
+        let index = saved.iter().position(|attachment| match ifname {
             Some(ifname) => attachment.ifname == *ifname,
             None => saved.iter().all(|other| other.ifname == attachment.ifname),
         });
-        let Some(wanted) = wanted else {
+        let Some(index) = index else {
             let Some(Attachment { ifname: other, .. }) = saved.first() else { return Ok(None) };
             let network = &self.network;
             let id = id.as_ref().map_or_else(String::new, |id| format!(" --id {id}"));
-            let msg = match ifname {
+            let error = match ifname {
                 Some(ifname) => self.not_connected(ifname),
                 None => Error::new(
                     Code::UnknownContainer,
@@ -162,13 +162,13 @@ impl<'a> ResolvedSelector<'a> {
                 ),
             };
             let names: Vec<&str> = saved.iter().map(|attachment| attachment.ifname.as_str()).collect();
-            return Err(msg.with_details(format!(
+            return Err(error.with_details(format!(
                 "it is connected with {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
                 names.join(", ")
             )));
         };
 
-        let mut attachment = saved[wanted].clone();
+        let mut attachment = saved[index].clone();
         attachment.args = args.clone().unwrap_or(attachment.args);
         attachment.capabilities = capabilities.clone().unwrap_or(attachment.capabilities);
         if attachment.netns.is_empty() {

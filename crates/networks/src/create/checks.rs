@@ -12,7 +12,7 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::pool::{derived_overlay_subnet, derived_ula};
 use crate::create::settings::CreateSettings;
 use crate::new_network::error::{Cause, NetworkError};
-use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, name_option};
+use crate::new_network::options::{ENABLE_IPV4, ENABLE_IPV6, replace_key_with_option};
 use crate::new_network::{Driver, Families, NewSubnet, dns_plugin, mtu};
 use crate::store::subnets::{self, UsedSubnet, find_overlap};
 
@@ -49,15 +49,17 @@ pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(
 /// every packet that is larger than the burst.
 pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
     /// The size of an Ethernet header with a VLAN tag, in bytes.
-    const HEADER: u64 = 18;
+    const HEADER_BYTES: u64 = 18;
     let mtu = u64::from(network.driver_conf().mtu().unwrap_or(mtu::DEFAULT));
     for BandwidthLimit { rate, burst, burst_key: key } in network.bandwidth_limits() {
         // The kernel stores the burst as the time needed to send it at the configured rate, and that time is rounded.
         // So add two microseconds of traffic as a margin.
-        let needed = mtu.saturating_add(HEADER).saturating_mul(8).saturating_add(rate / 500_000);
-        if rate != 0 && burst < needed {
+        let margin_bits = rate / 500_000;
+        let packet_bits = mtu.saturating_add(HEADER_BYTES).saturating_mul(8);
+        let min_burst = packet_bits.saturating_add(margin_bits);
+        if rate != 0 && burst < min_burst {
             let error = Error::config(format!("option {key}: {burst} bits are less than one packet of {mtu} bytes"))
-                .with_details(format!("use at least {needed}, or leave the option out"));
+                .with_details(format!("use at least {min_burst}, or leave the option out"));
             return Err(NetworkError::of_options(&[key], error));
         }
     }
@@ -70,9 +72,10 @@ pub fn check_bursts(network: &NetworkConfig) -> Result<(), NetworkError> {
 /// reports them.
 pub fn check_configuration(runtime: &Runtime, network: &NetworkConfig) -> Result<(), NetworkError> {
     network.plugins.iter().try_for_each(|plugin| runtime.find(plugin).map(drop))?;
-    // `name_option` makes the error name the user's option, such as `parent`, instead of the plugin's key `master`.
     match check_plugins(runtime, network) {
-        Err(error) if is_invalid_configuration(&error) => Err(name_option(error, &network.metadata.options, None)),
+        Err(error) if is_invalid_configuration(&error) => {
+            Err(replace_key_with_option(error, &network.metadata.options, None))
+        }
         _ => Ok(()),
     }
 }
@@ -114,14 +117,13 @@ pub fn complete_subnets(
     }
 
     let mut used = subnets::of_networks(networks, &runtime.config_dir);
-    // `has_ports` means that the host routes the containers' packets, and so can publish ports. The new subnets must
-    // then not overlap the host's addresses and routes. Drivers like macvlan are exempt, because their networks usually
-    // share the subnet of the host's LAN.
-    if driver.has_ports() {
+    // Drivers like macvlan may overlap the host's addresses and routes, because their networks usually share the subnet
+    // of the host's LAN.
+    if driver.is_routed_by_host() {
         used.extend(subnets::of_host()?);
     }
     for NewSubnet { subnet, .. } in &subnets {
-        check_specified(subnet)?;
+        refuse_unspecified_address(subnet)?;
         check_free(subnet, &used)?;
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
@@ -161,9 +163,9 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     }
     let pools = CreateSettings::read()?.pools();
     let subnet = pools.next_free(Family::V4, used);
-    // A driver that cannot publish ports, such as macvlan, connects the containers directly to the host's LAN.
+    // A driver like macvlan connects the containers directly to the host's LAN.
     if let Some(subnet) = subnet
-        && !driver.has_ports()
+        && !driver.is_routed_by_host()
     {
         runtime.note(format!(
             "containers get addresses of {subnet}; use --subnet for addresses in the parent interface's LAN"
@@ -178,7 +180,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
 
 /// Refuses subnets like `0.0.0.0/24` and `::/64`. In Docker 29 they mean "any free subnet of this size", which cnm does
 /// not support.
-fn check_specified(subnet: &IpNet) -> Result<(), Error> {
+fn refuse_unspecified_address(subnet: &IpNet) -> Result<(), Error> {
     if !subnet.network().is_unspecified() || subnet.prefix_len() == 0 {
         return Ok(());
     }

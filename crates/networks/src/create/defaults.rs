@@ -57,12 +57,12 @@ impl Choices {
         options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
     }
 
-    /// Whether the network masquerades one address family. `mode` is `gatewayModeIPv4` or `gatewayModeIPv6`.
-    fn masquerades(&self, options: &OptionValues, mode: &str) -> bool {
+    /// Whether the network masquerades one address family. `mode_key` is `gatewayModeIPv4` or `gatewayModeIPv6`.
+    fn masquerades(&self, options: &OptionValues, mode_key: &str) -> bool {
         !self.internal
             && !self.dhcp
             && self.driver_key(options, "ipMasq") != false
-            && self.driver_key(options, mode) != "routed"
+            && self.driver_key(options, mode_key) != "routed"
     }
 
     /// Whether `/etc/cni/cnm.toml` may enable or disable `family` for this network. It may not if the user has made
@@ -117,12 +117,13 @@ impl Defaults {
     ///
     /// # Errors
     /// If the file is not valid.
-    pub fn for_network(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
+    pub fn read_options(runtime: &Runtime, name: &str, driver: Driver) -> Result<OptionValues, Error> {
         let mut defaults = CreateSettings::read()?.network_options(driver.name())?;
-        let is_local = || {
+        let exists_on_host = || {
             store::read_networks(runtime).is_ok_and(|stored| stored.networks.iter().any(|network| network.name == name))
         };
-        if driver == Driver::Overlay && !defaults.is_empty() && (definitions::find(name).is_some() || is_local()) {
+        if driver == Driver::Overlay && !defaults.is_empty() && (definitions::find(name).is_some() || exists_on_host())
+        {
             defaults.retain(|option, value| {
                 let applies = option == "encrypted" || may_differ_between_hosts(option);
                 if !applies {

@@ -22,7 +22,7 @@ use crate::cni_status::{check_plugins, is_invalid_configuration};
 use crate::create::checks::{check_bridge, check_bursts, complete_subnets, has_dns};
 use crate::create::defaults::{Choices, Defaults};
 use crate::new_network::error::NetworkError;
-use crate::new_network::options::{families, name_option};
+use crate::new_network::options::{families, replace_key_with_option};
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 use crate::{ingress, store};
 
@@ -59,9 +59,9 @@ pub fn create(runtime: &Runtime, mut new: NewNetwork, flags: &CreateOptions) -> 
     if let Some(interface) = &flags.interface_name {
         new.options.insert(new.driver.interface_option().to_owned(), interface.clone());
     }
-    let defaults = Defaults::for_network(runtime, &new.name, new.driver)?;
+    let default_options = Defaults::read_options(runtime, &new.name, new.driver)?;
     // Copy the defaults that suit the user's flags into `new.options`.
-    let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, defaults);
+    let defaults = Defaults::add(&choices(&new, flags)?, &mut new.options, default_options);
     create_with_defaults(runtime, new, flags, &defaults).map_err(|error| defaults.explain(error))
 }
 
@@ -88,7 +88,7 @@ fn create_with_defaults(
     let mut networks = store::networks(runtime)?;
     // `cnm network create --subnet SUBNET bridge` replaces the built-in network `bridge`, so that name counts as free.
     if name == default_bridge::NAME && !new.subnets.is_empty() && !flags.ignore && driver == Driver::Bridge {
-        networks.retain(|network| !default_bridge::is_replaceable(network));
+        networks.retain(|network| !default_bridge::is_built_in_bridge(network));
     }
     match find_exact_network(&networks, name) {
         Some(network) if flags.ignore => return Ok(network.clone()),
@@ -117,7 +117,7 @@ fn create_with_defaults(
         let error = Error::config(format!("{} exists, but does not define the network {name}", file.display()));
         return Err(error.with_details("repair or delete the file").into());
     }
-    store::conflist::check_order(&runtime.config_dir, &file)?;
+    store::conflist::check_not_pod_network(&runtime.config_dir, &file)?;
 
     // Refuse a bridge that another network already uses.
     check_bridge(&network, &networks)?;
@@ -148,8 +148,8 @@ fn check_name_is_allowed(name: &str) -> Result<(), Error> {
 fn announce_to_cluster(runtime: &Runtime, network: &NetworkConfig) {
     let name = &network.name;
     definitions::define(network);
-    if let Some(network) = remote_overlays::hiding(std::slice::from_ref(network)).next() {
-        runtime.warn(format!("network {name}: {}", remote_overlays::hiding_error(network)));
+    if let Some(network) = remote_overlays::networks_hiding_overlays(std::slice::from_ref(network)).next() {
+        runtime.warn(format!("network {name}: {}", remote_overlays::hidden_overlay_error(network)));
     }
     if ingress::has_ingress(network)
         && let Err(error) = ingress::join(runtime, network)
@@ -176,7 +176,7 @@ fn build_conflist(
         runtime.note(format!("{} is created with --internal, as on the other hosts", new.name));
     }
     let families = flags.families.or(families(&new.options)?);
-    let flags = &without_unused_addresses(flags, &requested.subnets, families);
+    let flags = &without_disabled_families(flags, &requested.subnets, families);
     if flags.ipam_driver == IpamDriver::HostLocal {
         new.subnets = complete_subnets(runtime, &new.name, new.driver, new.subnets, families, networks)?;
         assign_gateways_and_ranges(flags, &mut new.subnets)?;
@@ -211,8 +211,7 @@ fn check_host(
     let name = &network.name;
     let interface_option = flags.interface_name.as_ref().map(|_| driver.interface_option());
     let checked = check_plugins(runtime, network);
-    // `name_option` replaces the plugin's key in an error with the option that the user has typed.
-    match checked.map_err(|error| name_option(error, &network.metadata.options, interface_option)) {
+    match checked.map_err(|error| replace_key_with_option(error, &network.metadata.options, interface_option)) {
         Err(error) if is_invalid_configuration(&error.error) => return Err(error),
         Err(NetworkError { error, .. }) if error.code == Code::LimitedConnectivity => {
             runtime.warn(format!("containers of {name} have limited connectivity: {error}"));
@@ -242,13 +241,13 @@ fn choices(new: &NewNetwork, flags: &CreateOptions) -> Result<Choices, Error> {
 
 /// Returns a copy of `flags` without the gateways, IP ranges and auxiliary addresses that lie in a subnet of a disabled
 /// address family.
-fn without_unused_addresses(flags: &CreateOptions, subnets: &[NewSubnet], families: Families) -> CreateOptions {
-    let is_used =
+fn without_disabled_families(flags: &CreateOptions, subnets: &[NewSubnet], families: Families) -> CreateOptions {
+    let is_kept =
         |address: &IpAddr| !families.excludes(*address) || subnets.iter().all(|new| !new.subnet.contains(address));
     let mut flags = flags.clone();
-    flags.gateway.retain(is_used);
-    flags.ip_range.retain(|(first, _)| is_used(first));
-    flags.aux_address.retain(|(_, address)| is_used(address));
+    flags.gateway.retain(is_kept);
+    flags.ip_range.retain(|(first, _)| is_kept(first));
+    flags.aux_address.retain(|(_, address)| is_kept(address));
     flags
 }
 
@@ -276,12 +275,12 @@ fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Famil
 
 /// Assigns each gateway and range of the command line to the subnet that contains it.
 fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) -> Result<(), Error> {
-    let outside = |what: String| {
+    let not_in_subnet_error = |what: String| {
         Error::config(format!("{what} is not in a subnet of the network")).with_details("name its subnet with --subnet")
     };
     for gateway in &flags.gateway {
         let subnet = subnets.iter_mut().find(|subnet| subnet.subnet.contains(gateway));
-        let subnet = subnet.ok_or_else(|| outside(format!("--gateway {gateway}")))?;
+        let subnet = subnet.ok_or_else(|| not_in_subnet_error(format!("--gateway {gateway}")))?;
         if let Some(other) = subnet.gateway.replace(*gateway) {
             return Err(Error::config(format!(
                 "--gateway {gateway}: {} has the gateway {other} already; pass one --gateway for each subnet",
@@ -292,7 +291,7 @@ fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) 
 
     for (first, last) in &flags.ip_range {
         let subnet = subnets.iter_mut().find(|subnet| subnet.subnet.contains(first));
-        let subnet = subnet.ok_or_else(|| outside(format!("--ip-range {first}-{last}")))?;
+        let subnet = subnet.ok_or_else(|| not_in_subnet_error(format!("--ip-range {first}-{last}")))?;
         if subnet.range.replace((*first, *last)).is_some() {
             return Err(Error::config(format!("--ip-range {first}-{last}: {} has a range already", subnet.subnet))
                 .with_details("pass one --ip-range for each subnet"));

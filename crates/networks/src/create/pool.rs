@@ -18,10 +18,10 @@ const DEFAULT_POOLS: [(IpNet, u8); 3] = [
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 128, 0), 17)), 24),
 ];
 /// The start of 10.128.0.0/9, the range from which an overlay gets its subnet if the user has chosen none.
-const OVERLAYS: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
-const OVERLAYS_PREFIX: u8 = 9;
+const OVERLAY_POOL_START: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
+const OVERLAY_POOL_PREFIX: u8 = 9;
 /// The prefix length of an overlay's default subnet. It has room for 256 hosts, each with a /26 for 61 containers.
-const OVERLAY_PREFIX: u8 = 18;
+const OVERLAY_SUBNET_PREFIX: u8 = 18;
 
 /// A subnet that is divided into the subnets of new networks, like an entry of Docker's `default-address-pools`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -93,10 +93,11 @@ fn address_after(subnet: IpNet) -> Option<IpAddr> {
 /// chooses the same subnet.
 pub(crate) fn derived_overlay_subnet(network: &str) -> IpNet {
     let digest = Sha256::digest(network);
-    let number = u32::from_be_bytes([digest[4], digest[5], digest[6], digest[7]]);
-    let number = number % (1 << (OVERLAY_PREFIX - OVERLAYS_PREFIX));
-    let address = OVERLAYS.to_bits() | number << (32 - OVERLAY_PREFIX);
-    Ipv4Net::new_assert(Ipv4Addr::from_bits(address), OVERLAY_PREFIX).into()
+    let hash = u32::from_be_bytes([digest[4], digest[5], digest[6], digest[7]]);
+    let subnet_count = 1 << (OVERLAY_SUBNET_PREFIX - OVERLAY_POOL_PREFIX);
+    let subnet_index = hash % subnet_count;
+    let address = OVERLAY_POOL_START.to_bits() | subnet_index << (32 - OVERLAY_SUBNET_PREFIX);
+    Ipv4Net::new_assert(Ipv4Addr::from_bits(address), OVERLAY_SUBNET_PREFIX).into()
 }
 
 /// Returns a unique local IPv6 subnet (RFC 4193). It is derived from a hash of the network's name, so that every host

@@ -18,13 +18,13 @@ use crate::store;
 /// Returns the cluster's overlays that are not among the `local` networks. The list is empty if the caller is not root,
 /// or `overlay-agent` is not running.
 pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
-    let overlays = definitions::list();
-    let missing = overlays.iter().filter(|network| local.iter().all(|other| other.name != network.name));
-    let describe = |network: &OverlayDefinition| {
+    let overlays = definitions::list_remote();
+    let remote_only = overlays.iter().filter(|network| local.iter().all(|other| other.name != network.name));
+    let to_config = |network: &OverlayDefinition| {
         let conflist = definitions::to_new_network(network).conflist().ok()?;
         conflist.to_network(&runtime.config_dir).ok()
     };
-    missing.filter_map(describe).collect()
+    remote_only.filter_map(to_config).collect()
 }
 
 /// Finds an overlay that exists only on other hosts, by name or id. Returns `None` if a local network matches.
@@ -37,14 +37,14 @@ pub fn find(runtime: &Runtime, argument: &str) -> Option<NetworkConfig> {
 }
 
 /// Returns the `local` networks that hide an overlay of the cluster: they have the overlay's name, but another driver.
-pub(crate) fn hiding(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
-    let overlays = definitions::list();
+pub(crate) fn networks_hiding_overlays(local: &[NetworkConfig]) -> impl Iterator<Item = &NetworkConfig> {
+    let overlays = definitions::list_remote();
     let non_overlays = local.iter().filter(|network| network.main_plugin().kind() != PluginKind::Overlay);
     non_overlays.filter(move |network| overlays.iter().any(|overlay| overlay.name == network.name))
 }
 
 /// Returns the error for a local network that has the same name as an overlay of the cluster, but another driver.
-pub(crate) fn hiding_error(network: &NetworkConfig) -> Error {
+pub(crate) fn hidden_overlay_error(network: &NetworkConfig) -> Error {
     let name = &network.name;
     Error::config("other hosts have an overlay of this name, and containers of this host are not connected to it")
         .with_details(format!(
@@ -64,11 +64,11 @@ pub fn is_remote_overlay(network: &NetworkConfig) -> bool {
 /// # Errors
 /// If the overlay is unknown, or was not created with `cnm`. If Docker or podman created it, the error tells the user
 /// to run that engine's `network create` on this host. A copy made by `cnm` would take the name that the engine needs.
-pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
-    let missing = Error::config(format!("network {name} exists only on other hosts"));
+pub(crate) fn settings_for_creation(name: &str) -> Result<NewNetwork, Error> {
+    let error = Error::config(format!("network {name} exists only on other hosts"));
     let Some(network) = definitions::find(name) else {
         return Err(
-            missing.with_details("overlay-agent has not returned its definition; check `cnm status`, and try again")
+            error.with_details("overlay-agent has not returned its definition; check `cnm status`, and try again")
         );
     };
     let mut flags: String = network.subnets.iter().map(|subnet| format!(" --subnet {subnet}")).collect();
@@ -90,7 +90,7 @@ pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
         ),
         None => "create it on this host with the same command or file as on the others".to_owned(),
     };
-    Err(missing.with_details(advice))
+    Err(error.with_details(advice))
 }
 
 /// Creates a network on this host if only other hosts have it.
@@ -99,7 +99,7 @@ pub(crate) fn describe(name: &str) -> Result<NewNetwork, Error> {
 /// If the overlay belongs to Docker or podman, or cannot be created on this host.
 pub(crate) fn create_if_remote(runtime: &Runtime, argument: &str) -> Result<(), Error> {
     let Some(network) = find(runtime, argument) else { return Ok(()) };
-    let new = describe(&network.name)?;
+    let new = settings_for_creation(&network.name)?;
     let flags = CreateOptions {
         families: Families { v4: Some(new.has_family(Family::V4)), v6: Some(new.has_family(Family::V6)) },
         // A concurrent `cnm connect` may create the same network first, which is not an error.

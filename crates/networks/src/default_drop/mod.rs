@@ -4,4 +4,4 @@
 mod ports;
 
 pub use ports::{DefaultDropChain, default_drop_chains, describe, ufw_advice_for};
-pub(crate) use ports::{forwarded_ports, left_to_ufw, list, ufw_commands};
+pub(crate) use ports::{UNKNOWN_PORT, format_ports, forwarded_ports, ports_left_to_ufw, ufw_commands};

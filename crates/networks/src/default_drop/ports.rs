@@ -21,10 +21,10 @@ use system::message::short_list;
 use crate::cluster::agent;
 
 /// The maximum number of ports that a message lists.
-const PORTS_IN_TEXT: usize = 20;
+const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// A placeholder for an unknown container port: the container runs on another host, and `overlay-agent` has not
 /// reported the port.
-const UNKNOWN_PORT: u16 = 0;
+pub(crate) const UNKNOWN_PORT: u16 = 0;
 
 /// Another program's firewall chain whose policy or catch-all rule drops forwarded packets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -57,25 +57,29 @@ pub struct DefaultDropChain {
 /// If the rules or the host's settings cannot be read.
 pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
-    let by_family = firewall.default_drop_chains()?;
-    if by_family.is_empty() {
+    let chains_per_family = firewall.default_drop_chains()?;
+    if chains_per_family.is_empty() {
         return Ok(Vec::new());
     }
     let ports = forwarded_ports(&mut firewall)?;
     let pod_addresses = read_pod_addresses();
 
     let mut chains = Vec::new();
-    // `by_family` lists a chain once for each IP family. Merge the entries that have the same name.
-    for families in by_family.chunk_by(|one, next| one.name == next.name) {
+    // `chains_per_family` lists a chain once for each IP family. Merge the entries that have the same name.
+    for family_chains in chains_per_family.chunk_by(|one, next| one.name == next.name) {
         let mut chain = DefaultDropChain {
-            chain: families[0].name.clone(),
-            has_ufw: families[0].has_ufw,
+            chain: family_chains[0].name.clone(),
+            has_ufw: family_chains[0].has_ufw,
             ..DefaultDropChain::default()
         };
         for port in &ports {
             let (address, _) = port.target;
-            let Some(rules) = families.iter().find(|rules| rules.family == Family::of(address)) else { continue };
-            if rules.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
+            let Some(family_chain) =
+                family_chains.iter().find(|family_chain| family_chain.family == Family::of(address))
+            else {
+                continue;
+            };
+            if family_chain.opened_subnets.iter().any(|subnet| subnet.contains(&address)) {
                 chain.open.push(port.clone());
                 if !pod_addresses.contains(&address) {
                     chain.closable.push(port.clone());
@@ -127,7 +131,7 @@ fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
 }
 
 /// Returns the published ports that ufw blocks unless a `ufw route allow` rule opens them.
-pub(crate) fn left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
+pub(crate) fn ports_left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
@@ -138,7 +142,7 @@ pub(crate) fn left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
 /// If the rules or the host's settings cannot be read.
 pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
     let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
-    let mut ports = left_to_ufw(&default_drop_chains()?);
+    let mut ports = ports_left_to_ufw(&default_drop_chains()?);
     ports.retain(|port| addresses.contains(&port.target.0));
     Ok(ufw_advice(&ports))
 }
@@ -146,7 +150,7 @@ pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
 /// Formats each chain's open and closed published ports, followed by the ufw commands that open the closed ports.
 pub fn describe(chains: &[DefaultDropChain]) -> String {
     let text: String = chains.iter().map(DefaultDropChain::describe).collect();
-    text + &ufw_advice(&left_to_ufw(chains))
+    text + &ufw_advice(&ports_left_to_ufw(chains))
 }
 
 fn ufw_advice(ports: &[Redirection]) -> String {
@@ -157,7 +161,7 @@ fn ufw_advice(ports: &[Redirection]) -> String {
         "ufw decides about {}: closed to other machines, except where a `ufw route` rule allows them\n\
          each command below opens a port of all containers and routed networks to every client; to allow less, \
          add `from CLIENT`, or replace `any` with an address:\n{}",
-        list(ports),
+        format_ports(ports),
         ufw_commands(ports)
     )
 }
@@ -194,15 +198,15 @@ impl DefaultDropChain {
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("{} drops by default\n", self.chain);
         if !self.closed.is_empty() {
-            text += &format!("  published ports that only its own rules open: {}\n", list(&self.closed));
+            text += &format!("  published ports that only its own rules open: {}\n", format_ports(&self.closed));
         }
         if !self.open.is_empty() {
-            let open = list(&self.open);
+            let open = format_ports(&self.open);
             text +=
                 &format!("  published ports that are open unless a rule of this chain refuses the client: {open}\n");
         }
         if !self.closable.is_empty() {
-            let ports = if self.closable == self.open { "them".to_owned() } else { list(&self.closable) };
+            let ports = if self.closable == self.open { "them".to_owned() } else { format_ports(&self.closable) };
             text += &format!(
                 "  to keep {ports} closed, set \"acceptPublishedPorts\": false in {FILE}, or in the network's \
                  `firewall` plugin, whose setting has precedence\n"
@@ -213,18 +217,18 @@ impl DefaultDropChain {
 }
 
 /// Formats each host port like `8080/tcp`. The list is sorted, and has no duplicates.
-fn names(ports: &[Redirection]) -> Vec<String> {
+fn port_labels(ports: &[Redirection]) -> Vec<String> {
     let numbers: BTreeSet<(u16, Protocol)> = ports.iter().map(|port| (port.port, port.protocol)).collect();
     numbers.iter().map(|(port, protocol)| format!("{port}/{protocol}")).collect()
 }
 
 fn serialize_ports<S: Serializer>(ports: &[Redirection], serializer: S) -> Result<S::Ok, S::Error> {
-    names(ports).serialize(serializer)
+    port_labels(ports).serialize(serializer)
 }
 
 /// Formats the host ports as one list for a message. A long list is truncated.
-pub(crate) fn list(ports: &[Redirection]) -> String {
-    short_list(names(ports), PORTS_IN_TEXT)
+pub(crate) fn format_ports(ports: &[Redirection]) -> String {
+    short_list(port_labels(ports), MAX_PORTS_IN_MESSAGE)
 }
 
 #[cfg(test)]

@@ -20,18 +20,15 @@ use crate::store;
 /// Returns the configurations of all networks. If several of `cnm`, podman and Docker define the same overlay, each of
 /// their configurations is listed.
 pub fn descriptions(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    // `content` has one network of each name. `hidden` has the podman and Docker networks whose name is already in
-    // `content`.
-    let (content, mut hidden) = store::read_with_hidden(runtime)?;
-    hidden.retain(|network| content.networks.iter().any(|first| is_same_overlay(first, network)));
-    Ok([content.networks, hidden].concat())
+    let (visible, mut hidden) = store::read_with_hidden(runtime)?;
+    hidden.retain(|network| visible.networks.iter().any(|first| is_same_overlay(first, network)));
+    Ok([visible.networks, hidden].concat())
 }
 
 /// Returns "podman", "Docker" or "cnm" if that program also defines the overlay `network` on this host. The program
 /// that `network` itself comes from does not count.
 pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option<&'static str>, Error> {
-    // Only an overlay that uses `overlay-agent` has a `definition`: the settings that all its hosts share.
-    if definition(network).is_none() {
+    if !definitions::is_agent_overlay(network) {
         return Ok(None);
     }
     let networks = descriptions(runtime)?;
@@ -46,7 +43,7 @@ pub fn other_engine(runtime: &Runtime, network: &NetworkConfig) -> Result<Option
 /// Whether `engine` may create a network with the same name as the existing `network`, and so share it. This is allowed
 /// only for an overlay that another engine or `cnm` has created.
 pub fn is_joinable(network: &NetworkConfig, engine: Origin) -> bool {
-    ![engine, Origin::Other].contains(&network.metadata.origin) && definition(network).is_some()
+    ![engine, Origin::Other].contains(&network.metadata.origin) && definitions::is_agent_overlay(network)
 }
 
 /// Fills in the settings that the user has left out of the network `new`. They come from the overlay with the same name
@@ -73,18 +70,19 @@ pub fn inherit_options<'a>(
     for (name, value) in &existing.metadata.options {
         new.options.entry(name.clone()).or_insert_with(|| value.clone());
     }
-    definitions::complete(new, overlay);
+    definitions::copy_missing_settings(new, overlay);
     Ok(Some(existing))
 }
 
 /// Checks that an engine's new configuration of an overlay gives the same links, rules and addresses as the existing
 /// configuration. The error names the first setting that differs.
 pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
-    let here = network_wide_keys(new)?;
-    let there = network_wide_keys(existing)?;
-    let settings = definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
+    let new_keys = network_wide_keys(new)?;
+    let existing_keys = network_wide_keys(existing)?;
+    let definition_difference =
+        definition(new).zip(definition(existing)).and_then(|(new, existing)| new.difference(&existing));
     // The two strings are words for the error message: what an entry is called, and the value of a missing entry.
-    let difference = settings.or_else(|| Difference::of_maps("key", "not set", &here, &there));
+    let difference = definition_difference.or_else(|| Difference::of_maps("key", "not set", &new_keys, &existing_keys));
 
     let Some(Difference { setting, here, there }) = difference else { return Ok(()) };
     Err(Error::config(format!("network {} exists already, and its {setting} is {there}, not {here}", new.name))
@@ -94,7 +92,7 @@ pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), E
 /// Returns the configuration keys that must be equal when Docker, podman and `cnm` share an overlay, because these keys
 /// affect all of the overlay's containers.
 fn network_wide_keys(network: &NetworkConfig) -> Result<Map<String, Value>, Error> {
-    let mut keys = Conflist::of(network)?.network_wide_keys();
+    let mut keys = Conflist::from_network(network)?.network_wide_keys();
     if let Some(value) = published_ports::accept_published_ports_of(network) {
         keys.insert(ACCEPT_PUBLISHED_PORTS.to_owned(), json!(value));
     }

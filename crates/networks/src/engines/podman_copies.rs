@@ -29,7 +29,7 @@ pub fn has_copy(network: &str) -> bool {
 /// Returns podman's overlays that use `overlay-agent`.
 pub fn overlays(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = multi_engine::descriptions(runtime)?;
-    networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::definition(network).is_some());
+    networks.retain(|network| network.metadata.origin == Origin::Podman && definitions::is_agent_overlay(network));
     Ok(networks)
 }
 

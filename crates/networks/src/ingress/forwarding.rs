@@ -32,7 +32,7 @@ pub(super) fn check_docker_has_started(network: &NetworkConfig) -> Result<(), Er
 
 /// Returns a copy of an overlay's configuration that makes `vxlan-overlay` leave `net.ipv4.ip_forward` unchanged.
 pub(super) fn without_ip_forward(runtime: &Runtime, network: &NetworkConfig) -> Result<NetworkConfig, Error> {
-    let mut conflist = Conflist::of(network)?;
+    let mut conflist = Conflist::from_network(network)?;
     conflist.skip_ip_forward();
     let copy = conflist.to_network(&runtime.config_dir)?;
     Ok(NetworkConfig { plugins: copy.plugins, bytes: copy.bytes, ..network.clone() })

@@ -44,10 +44,12 @@ pub fn exists_without_containers(network: &NetworkConfig) -> bool {
 pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool) -> Result<(), Error> {
     let mut networks = networks(runtime)?;
     networks.retain(is_selected);
-    let join = |network: &NetworkConfig| {
-        join(runtime, network).map_err(|error| error.context(format!("network {}", network.name)))
-    };
-    let errors: Vec<Error> = networks.iter().filter_map(|network| join(network).err()).collect();
+    let mut errors = Vec::new();
+    for network in &networks {
+        if let Err(error) = join(runtime, network) {
+            errors.push(error.context(format!("network {}", network.name)));
+        }
+    }
     if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) }
 }
 
@@ -58,8 +60,9 @@ pub fn join_all(runtime: &Runtime, is_selected: impl Fn(&NetworkConfig) -> bool)
 /// configuration. Without a copy, the overlay's links would stay forever.
 pub(crate) fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
     let mut networks = store::networks(runtime)?;
-    let is_removable = |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
-    networks.retain(|network| exists_without_containers(network) && is_removable(network));
+    let is_removal_detectable =
+        |network: &NetworkConfig| network.metadata.origin != Origin::Podman || has_copy(&network.name);
+    networks.retain(|network| exists_without_containers(network) && is_removal_detectable(network));
     Ok(networks)
 }
 

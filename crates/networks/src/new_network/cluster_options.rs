@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::driver::Driver;
-use super::options::{DefaultValue, OPTIONS, Scope, bits, find_option, flag};
+use super::options::{DefaultValue, OPTIONS, Scope, find_option, parse_bits, parse_flag};
 
 /// Whether each host of an overlay may choose its own value for this option.
 pub(crate) fn may_differ_between_hosts(option: &str) -> bool {
@@ -34,10 +34,10 @@ fn normalize_unless_default(value: &str, default: DefaultValue) -> Option<String
     match default {
         DefaultValue::On | DefaultValue::Off => {
             // Besides `true` and `false`, podman's option `isolate` can be `strict`, which cnm treats as `true`.
-            let value = value == "strict" || flag(value).ok()?;
+            let value = value == "strict" || parse_flag(value).ok()?;
             (value != (default == DefaultValue::On)).then(|| value.to_string())
         }
-        DefaultValue::ZeroBits => bits(value).ok().filter(|bits| *bits != 0).map(|bits| bits.to_string()),
+        DefaultValue::ZeroBits => parse_bits(value).ok().filter(|bits| *bits != 0).map(|bits| bits.to_string()),
         DefaultValue::Word(default) => (value != default).then(|| value.to_owned()),
     }
 }

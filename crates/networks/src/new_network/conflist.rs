@@ -67,7 +67,7 @@ impl NewNetwork {
 
         for plugin in &mut plugins {
             let plugin_name = plugin["type"].as_str().unwrap_or_default();
-            let Some(keys) = options.other_plugins.get(plugin_name) else { continue };
+            let Some(keys) = options.chained_plugin_keys.get(plugin_name) else { continue };
             for (key, value) in keys {
                 plugin[key] = value.clone();
             }
@@ -87,8 +87,7 @@ impl NewNetwork {
     /// Returns the plugins that run after the driver's plugin, in the order of their calls.
     fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
         let mut plugins = Vec::new();
-        // Ports can be published only if the host routes the containers' packets.
-        if self.driver.has_ports() {
+        if self.driver.is_routed_by_host() {
             let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
             if options.keys.get("ingress") == Some(&json!(true)) {
                 self.check_ingress(options)?;
@@ -97,7 +96,7 @@ impl NewNetwork {
             plugins.push(portmap);
             plugins.push(json!({"type": "firewall"}));
         }
-        if options.other_plugins.contains_key(BANDWIDTH) {
+        if options.chained_plugin_keys.contains_key(BANDWIDTH) {
             plugins.push(json!({"type": BANDWIDTH}));
         }
         plugins.push(json!({"type": "tuning"}));
@@ -134,7 +133,11 @@ impl NewNetwork {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
                 // In the message, replace the plugin's JSON key with the `-o` option that the user has typed.
-                return Err(options::name_option(error.with_details("add --internal"), &self.options, None));
+                return Err(options::replace_key_with_option(
+                    error.with_details("add --internal"),
+                    &self.options,
+                    None,
+                ));
             }
         }
         Ok(())
@@ -188,14 +191,14 @@ impl NewNetwork {
             set("internal", json!(true));
         }
         // An ipvlan interface always has its parent's MAC address.
-        let has_mac = self.driver != Driver::Ipvlan;
-        set("capabilities", if has_mac { json!({"ips": true, "mac": true}) } else { json!({"ips": true}) });
+        let can_set_mac = self.driver != Driver::Ipvlan;
+        set("capabilities", if can_set_mac { json!({"ips": true, "mac": true}) } else { json!({"ips": true}) });
 
         if !self.subnets.is_empty() {
             set("ipam", self.ipam(options)?);
         }
         if self.dhcp {
-            set("ipam", ipam::of_dhcp(options)?);
+            set("ipam", ipam::dhcp_config(options)?);
         }
         if let Some(mut ipam) = ipam {
             if !self.internal && options.default_route {

@@ -56,7 +56,7 @@ impl Conflist {
     }
 
     /// Returns an editable copy of an existing network's conflist.
-    pub(crate) fn of(network: &NetworkConfig) -> Result<Self, Error> {
+    pub(crate) fn from_network(network: &NetworkConfig) -> Result<Self, Error> {
         let mut document = Json::parse(&network.bytes)?;
         // Normalise the key `plugins`, which the file may spell in another case, like `Plugins`.
         document.set("plugins", Json::Array(network.plugins.iter().map(|plugin| plugin.conf.clone()).collect()));

@@ -23,8 +23,9 @@ const WITHOUT_INTERFACE: [&str; 12] = [
 ];
 /// Drivers whose packets bypass the host's IP stack, so the host cannot publish their containers' ports. The same is
 /// true for macvlan and ipvlan, which have their own [`Driver`] variants.
-const WITHOUT_HOST: [&str; 9] = ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
-/// The names of cnm's network drivers that [`WITHOUT_HOST`] does not list. `--ipam-driver` refuses these names.
+const NOT_ROUTED_BY_HOST: [&str; 9] =
+    ["vlan", "host-device", "tap", "dummy", "sriov", "ib-sriov", "ipoib", "macvtap", "ovs"];
+/// The names of cnm's network drivers that [`NOT_ROUTED_BY_HOST`] does not list. `--ipam-driver` refuses these names.
 const OTHER_DRIVERS: [&str; 7] = ["bridge", "macvlan", "ipvlan", "vxlan-overlay", "ptp", "host", "none"];
 
 /// A network driver.
@@ -74,11 +75,11 @@ impl Driver {
     }
 
     /// Whether the host routes the containers' packets, and can therefore publish their ports.
-    pub(crate) fn has_ports(self) -> bool {
+    pub(crate) fn is_routed_by_host(self) -> bool {
         match self {
             Self::Bridge | Self::Overlay => true,
             Self::UnmanagedBridge | Self::Macvlan | Self::Ipvlan => false,
-            Self::Plugin(name) => !WITHOUT_HOST.contains(&name),
+            Self::Plugin(name) => !NOT_ROUTED_BY_HOST.contains(&name),
         }
     }
 
@@ -139,7 +140,7 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
 /// Parses the value of `--ipam-driver`: `default` (which podman calls `host-local`), `none`, `dhcp`, or the name of an
 /// installed IPAM plugin.
 pub fn parse_ipam_driver(text: &str) -> Result<String, String> {
-    let is_other_plugin = [&WITHOUT_INTERFACE[..], &WITHOUT_HOST, &OTHER_DRIVERS].concat().contains(&text);
+    let is_other_plugin = [&WITHOUT_INTERFACE[..], &NOT_ROUTED_BY_HOST, &OTHER_DRIVERS].concat().contains(&text);
     match text {
         "default" | "host-local" | "none" | "dhcp" => Ok(text.to_owned()),
         _ if !is_other_plugin && Runtime::from_environment().has_plugin(text) => Ok(text.to_owned()),

@@ -32,10 +32,10 @@ impl NewNetwork {
     /// Builds the configuration of the IPAM plugin `host-local`: an address range for each subnet, and the default
     /// routes.
     pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
-        let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range(subnet, options.host_prefix)?])));
+        let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range_json(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
         // The option `hostPrefix` need not suit every subnet: 26 can divide an IPv4 /16, but not an IPv6 /64. Fail only
-        // if `self.range` has applied it to no subnet.
+        // if `range_json` has applied it to no subnet.
         if let Some(prefix) = options.host_prefix
             && ranges.iter().all(|set| set[0]["hostPrefix"].is_null())
         {
@@ -50,25 +50,31 @@ impl NewNetwork {
 
         let mut ipam = json!({"type": "host-local", "ranges": ranges});
         if !self.internal && options.default_route {
-            let destinations = DEFAULT_ROUTES.into_iter().zip(Family::BOTH);
-            let route = |(destination, _)| match options.metric {
-                Some(metric) => json!({"dst": destination, "priority": metric}),
-                None => json!({"dst": destination}),
-            };
-            ipam["routes"] = destinations.filter(|(_, family)| self.has_family(*family)).map(route).collect();
+            let mut routes = Vec::new();
+            for (destination, family) in DEFAULT_ROUTES.into_iter().zip(Family::BOTH) {
+                if !self.has_family(family) {
+                    continue;
+                }
+                let mut route = json!({"dst": destination});
+                if let Some(metric) = options.metric {
+                    route["priority"] = json!(metric);
+                }
+                routes.push(route);
+            }
+            ipam["routes"] = Value::Array(routes);
         }
         Ok(ipam)
     }
 
     /// Validates a subnet with its gateway and IP range, and converts it to a range object of `host-local`.
-    fn range(&self, new: &NewSubnet, host_prefix: Option<u8>) -> Result<Value, Error> {
+    fn range_json(&self, new: &NewSubnet, host_prefix: Option<u8>) -> Result<Value, Error> {
         let NewSubnet { subnet, gateway, range } = new;
         if subnet.trunc() != *subnet {
             return Err(Error::config(format!("subnet {subnet}: {} is not the first address", subnet.addr()))
                 .with_details(format!("use {}", subnet.trunc())));
         }
 
-        let outside =
+        let not_in_subnet_error =
             |what: &str, address: &IpAddr| Error::config(format!("{what} {address} is not in the subnet {subnet}"));
         let mut conf = json!({"subnet": subnet.to_string()});
         if let Some(gateway) = gateway {
@@ -79,7 +85,7 @@ impl NewNetwork {
                 ));
             }
             if !subnet.contains(gateway) {
-                return Err(outside("gateway", gateway));
+                return Err(not_in_subnet_error("gateway", gateway));
             }
         }
         // Write the gateway even if it is host-local's default, because podman and nerdctl only show a gateway that is
@@ -97,7 +103,7 @@ impl NewNetwork {
         if let Some((first, last)) = range {
             for address in [first, last] {
                 if !subnet.contains(address) {
-                    return Err(outside("IP range:", address));
+                    return Err(not_in_subnet_error("IP range:", address));
                 }
             }
             if first > last {
@@ -118,7 +124,7 @@ impl NewNetwork {
 
 /// Builds the configuration of the IPAM plugin `dhcp`. The plugin sends the container's name as the DHCP host name;
 /// podman, Kubernetes and nerdctl pass that name in `CNI_ARGS`.
-pub(crate) fn of_dhcp(options: &options::Options) -> Result<Value, NetworkError> {
+pub(crate) fn dhcp_config(options: &options::Options) -> Result<Value, NetworkError> {
     if !options.default_route {
         let error =
             Error::config("option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server")
@@ -147,9 +153,8 @@ pub(crate) fn complete_default_routes(driver: Driver, ipam: &mut Value) -> Vec<&
     for StaticAddress { address, gateway } in static_addresses(ipam) {
         let destination = DEFAULT_ROUTES[Family::of(address.addr()) as usize];
         let is_listed = ipam["routes"].as_array().into_iter().flatten().any(|route| route["dst"] == destination);
-        // `has_ports` (the driver can publish ports) means that the host routes the containers' packets. The host is
-        // then their gateway even without a configured `gateway`.
-        if !is_listed && (gateway.is_some() || driver.has_ports()) {
+        // If the host routes the containers' packets, it is their gateway even without a configured `gateway`.
+        if !is_listed && (gateway.is_some() || driver.is_routed_by_host()) {
             push(&mut ipam["routes"], json!({"dst": destination}));
         }
     }
@@ -198,8 +203,7 @@ impl NewNetwork {
                 return refuse("is the gateway of a host", advice);
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
-            // `has_ports` means that this host routes the containers' packets, and so has the gateway address.
-            if self.driver != Driver::Overlay && self.driver.has_ports() && gateway == Some(*address) {
+            if self.driver != Driver::Overlay && self.driver.is_routed_by_host() && gateway == Some(*address) {
                 return refuse("is the gateway, which this host has", "choose another --gateway");
             }
 

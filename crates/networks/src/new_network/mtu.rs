@@ -14,7 +14,7 @@ use super::document::{Conflist, kind_of};
 
 /// The destinations of the route lookup that finds the uplink. They are reserved for documentation (RFC 5737 and RFC
 /// 3849), and no packet is sent to them.
-const OUTSIDE: [IpAddr; 2] =
+const INTERNET_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// The MTU that the kernel chooses for a bridge and a veth pair.
@@ -60,7 +60,7 @@ fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
 /// Returns the MTU of the host's route to the internet. It looks up an address instead of reading the default route,
 /// because a VPN may override the default route with more specific routes.
 fn mtu_of_uplink(host: &mut Linux) -> Option<u32> {
-    let route = OUTSIDE.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
+    let route = INTERNET_ADDRESSES.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
     let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;
     Some(if route.mtu == 0 { link.mtu } else { route.mtu })
 }

@@ -25,7 +25,7 @@ const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
 const WITH_VETH: &[Driver] = &[Driver::Bridge, Driver::UnmanagedBridge, Driver::Overlay];
 /// Stands for "every driver" in an option's list of drivers. The drivers cannot be enumerated, because any CNI plugin
 /// can be one.
-const ALL: &[Driver] = &[];
+const ALL_DRIVERS: &[Driver] = &[];
 
 /// What an option changes in the configuration.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +102,7 @@ pub(super) enum DefaultValue {
 
 /// Describes one `-o` option: which drivers support it, its names, and what it changes.
 pub(super) struct OptionSpec {
-    /// The drivers that support the option, or [`ALL`].
+    /// The drivers that support the option, or [`ALL_DRIVERS`].
     drivers: &'static [Driver],
     /// All names of the option. The first one is shown in errors.
     pub(super) names: &'static [&'static str],
@@ -112,10 +112,10 @@ pub(super) struct OptionSpec {
 
 impl OptionSpec {
     /// Whether `driver` supports the option. The options of chained plugins, such as `portmap`, work with every driver
-    /// that can publish ports (`has_ports`), even if `self.drivers` does not list the driver.
+    /// that can publish ports, even if `self.drivers` does not list the driver.
     fn is_for(&self, driver: Driver) -> bool {
-        let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.has_ports();
-        self.drivers == ALL || self.drivers.contains(&driver) || is_for_chained_plugin
+        let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
+        self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
     }
 }
 
@@ -131,12 +131,12 @@ const fn option(
 /// All driver options that cnm knows. The arguments of each entry are the drivers that support the option, its names,
 /// what it sets, and whether an overlay's hosts must agree on it.
 pub(super) const OPTIONS: &[OptionSpec] = &[
-    option(ALL, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
-    option(ALL, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
-    option(ALL, &["metric"], Metric, Host),
-    option(ALL, &[ENABLE_IPV4], ReadByCnm, Field),
-    option(ALL, &[ENABLE_IPV6], ReadByCnm, Field),
-    option(ALL, &[INTERFACE_PREFIX], ReadByCnm, Host),
+    option(ALL_DRIVERS, &["mtu", "com.docker.network.driver.mtu"], Number("mtu"), FieldWithHostDefault),
+    option(ALL_DRIVERS, &["no_default_route"], NoDefaultRoute, Cluster("no_default_route", Off)),
+    option(ALL_DRIVERS, &["metric"], Metric, Host),
+    option(ALL_DRIVERS, &[ENABLE_IPV4], ReadByCnm, Field),
+    option(ALL_DRIVERS, &[ENABLE_IPV6], ReadByCnm, Field),
+    option(ALL_DRIVERS, &[INTERFACE_PREFIX], ReadByCnm, Host),
     option(BRIDGES, &["com.docker.network.host_ipv4", "outbound_addr4"], Text("outboundAddressIPv4"), Host),
     option(BRIDGES, &["com.docker.network.host_ipv6", "outbound_addr6"], Text("outboundAddressIPv6"), Host),
     option(BRIDGES, &["com.docker.network.bridge.host_binding_ipv4"], Chained("portmap", &Text("defaultHostIP")), Host),
@@ -197,7 +197,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         Scope::Unsupported,
     ),
     option(
-        ALL,
+        ALL_DRIVERS,
         &["com.docker.network.advertise_addr_nmsgs", "com.docker.network.advertise_addr_ms"],
         Unsupported("leave it out: neighbours learn the MAC address of a new container without repeated messages"),
         Scope::Unsupported,
@@ -235,7 +235,7 @@ impl Driver {
 /// If a value is not `true` or `false`.
 pub fn families(options: &BTreeMap<String, String>) -> Result<Families, NetworkError> {
     let read = |name: &str| {
-        let value = options.get(name).map(|value| flag(value)).transpose();
+        let value = options.get(name).map(|value| parse_flag(value)).transpose();
         value.map_err(|error| NetworkError::of_options(&[name], error.context(format!("option {name}"))))
     };
     Ok(Families { v4: read(ENABLE_IPV4)?, v6: read(ENABLE_IPV6)? })
@@ -262,11 +262,11 @@ pub struct Options {
     /// The configuration keys for the driver's plugin.
     pub keys: Map<String, Value>,
     /// The configuration keys for the chained plugins, by plugin name.
-    pub other_plugins: BTreeMap<&'static str, Map<String, Value>>,
+    pub chained_plugin_keys: BTreeMap<&'static str, Map<String, Value>>,
     /// The option `isolate`: whether other networks reach this network's containers only through published ports.
     pub isolated: bool,
     pub default_route: bool,
-    /// The metric of the default route.
+    /// The metric of the default route, if the user has chosen one.
     pub metric: Option<u32>,
     /// The prefix length of the address range (host subnet) that each host gets in an overlay.
     pub host_prefix: Option<u8>,
@@ -279,7 +279,7 @@ pub struct Options {
 pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Result<Options, NetworkError> {
     let mut parsed = Options {
         keys: Map::new(),
-        other_plugins: BTreeMap::new(),
+        chained_plugin_keys: BTreeMap::new(),
         isolated: true,
         default_route: true,
         metric: None,
@@ -303,7 +303,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
             }
             Chained(plugin, setting) => {
                 parsed
-                    .other_plugins
+                    .chained_plugin_keys
                     .entry(plugin)
                     .or_default()
                     .extend(to_plugin_key(*setting, value).map_err(context)?);
@@ -319,8 +319,8 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
             }
             // podman also accepts `isolate=strict`, which additionally blocks networks that are not isolated
             // themselves. cnm treats it like `true`.
-            Isolate => parsed.isolated = value == "strict" || flag(value).map_err(context)?,
-            NoDefaultRoute => parsed.default_route = !flag(value).map_err(context)?,
+            Isolate => parsed.isolated = value == "strict" || parse_flag(value).map_err(context)?,
+            NoDefaultRoute => parsed.default_route = !parse_flag(value).map_err(context)?,
             HostPrefix => {
                 let prefix = value.parse().map_err(|_| context(Error::config("expected a prefix length, like 26")))?;
                 parsed.host_prefix = Some(prefix);
@@ -335,7 +335,7 @@ pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Resul
         }
     }
 
-    if let Some(limits) = parsed.other_plugins.get_mut("bandwidth") {
+    if let Some(limits) = parsed.chained_plugin_keys.get_mut("bandwidth") {
         add_bursts(limits);
     }
     Ok(parsed)
@@ -364,12 +364,12 @@ fn add_bursts(limits: &mut Map<String, Value>) {
 /// map directly to a key.
 fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
     let (key, value) = match setting {
-        Flag(key) => (key, json!(flag(value)?)),
+        Flag(key) => (key, json!(parse_flag(value)?)),
         Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
         Text(key) => (key, json!(value)),
         List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
         List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
-        Bits(key) => (key, json!(bits(value)?)),
+        Bits(key) => (key, json!(parse_bits(value)?)),
         _ => return Ok(None),
     };
     Ok(Some((key.to_owned(), value)))
@@ -396,7 +396,7 @@ fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'
 ///
 /// `interface_option` is the option that the user has set through `--interface-name`, such as macvlan's `parent`. An
 /// error about this option names `--interface-name`.
-pub(crate) fn name_option(
+pub(crate) fn replace_key_with_option(
     mut error: Error,
     options: &BTreeMap<String, String>,
     interface_option: Option<&str>,
@@ -420,7 +420,7 @@ pub(crate) fn name_option(
 }
 
 /// Parses a boolean like Go's `strconv.ParseBool`. An option without a value (`-o icc`) is `true`.
-pub(super) fn flag(text: &str) -> Result<bool, Error> {
+pub(super) fn parse_flag(text: &str) -> Result<bool, Error> {
     match text {
         "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -429,7 +429,7 @@ pub(super) fn flag(text: &str) -> Result<bool, Error> {
 }
 
 /// Parses a number of bits, like `500k`, `100M` or `10G`. As in `tc`, `k` means 1000, not 1024.
-pub(super) fn bits(text: &str) -> Result<u64, Error> {
+pub(super) fn parse_bits(text: &str) -> Result<u64, Error> {
     let units = [("k", 1_000), ("M", 1_000_000), ("G", 1_000_000_000)];
     let unit = units.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)));
     let (number, factor) = unit.unwrap_or((text, 1));

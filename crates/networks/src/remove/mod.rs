@@ -120,7 +120,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         return Ok(Report::new(name));
     }
     if let Some(engine) = multi_engine::other_engine(runtime, network)? {
-        disconnect_own_containers(runtime, network, if_in_use)?;
+        disconnect_cnm_containers(runtime, network, if_in_use)?;
         runtime.note(format!("{name} stays on this host, because {engine} has it, too"));
         return delete_file(network).map(|()| Report::new(name));
     }
@@ -153,9 +153,8 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
     // The configuration file is deleted, but the links may still exist. If this process is killed here, `cnm prune`
     // deletes the links, and another `cnm network rm` releases this host's address ranges in an overlay.
     let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
-    // If the network is an overlay that uses `overlay-agent`, release this host's address ranges, and report the
-    // removal to the other hosts.
-    if definitions::definition(network).is_some() {
+    // Release this host's address ranges, and report the removal to the other hosts.
+    if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
         // cnm learns of a `podman network rm` only afterwards, so podman may already have a new overlay with the same
         // name. `forget` works by name, and has withdrawn the new overlay from the cluster, too. Advertise it again.
@@ -176,7 +175,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
 ///
 /// This is for an overlay that stays on the host for Docker or podman. When that engine later removes the overlay, any
 /// remaining containers of `cnm` would be treated as stale.
-fn disconnect_own_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
+fn disconnect_cnm_containers(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfInUse) -> Result<(), Error> {
     let mut attachments = runtime.attachments_to(&network.name)?;
     if network.metadata.origin != Origin::Cnm {
         return Ok(());

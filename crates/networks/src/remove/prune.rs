@@ -28,7 +28,7 @@ use system::progress;
 use system::wait::try_wait_until;
 
 use crate::cluster::definitions;
-use crate::cni_status::request_of_1_1_0;
+use crate::cni_status::gc_or_status_request;
 use crate::ingress::has_ingress;
 use crate::remove::unknown;
 use crate::store;
@@ -204,10 +204,8 @@ pub fn prune_all(
     let mut results = Vec::new();
     for network in progress::count("network", store::networks(runtime)?) {
         let has_state = networks_with_state.remove(&network.name);
-        if (has_state || !network.is_built_in())
-            && !skipped.contains(&network)
-            && !multus_networks.contains(&network.name)
-        {
+        let is_unused_built_in = network.is_built_in() && !has_state;
+        if !is_unused_built_in && !skipped.contains(&network) && !multus_networks.contains(&network.name) {
             results.push(Pruner::with_lock(runtime, options, &network.name, |pruner| pruner.prune_network(&network)));
         }
     }
@@ -268,7 +266,7 @@ impl<'a> Pruner<'a> {
             // cnm cannot call DEL for a container without a saved CNI result. `--all` can disconnect it only through
             // GC, and only if the network's main plugin is one of cnm's.
             let is_removed = self.options.all
-                && !self.is_valid(&attachment)
+                && !self.must_keep(&attachment)
                 && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
             if is_removed { report.removed.push(attachment) } else { report.kept.push(attachment) }
         }
@@ -292,7 +290,7 @@ impl<'a> Pruner<'a> {
         let mut valid_attachments = self.valid_attachments(&report.kept);
         // While Docker starts or stops a container in an overlay, the container's address is reserved under a dummy
         // container id (a placeholder). List these ids as valid, so that GC keeps their addresses.
-        if definitions::definition(network).is_some() || network.metadata.origin == Origin::Docker {
+        if definitions::is_agent_overlay(network) || network.metadata.origin == Origin::Docker {
             valid_attachments.extend(
                 recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
             );
@@ -325,7 +323,7 @@ impl<'a> Pruner<'a> {
                 ));
                 continue;
             }
-            let Ok(Some(mut request)) = request_of_1_1_0(runtime, network, plugin) else {
+            let Ok(Some(mut request)) = gc_or_status_request(runtime, network, plugin) else {
                 let reason =
                     "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
                 notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
@@ -368,7 +366,7 @@ impl<'a> Pruner<'a> {
     fn detach_stale(&self, report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
         for attachment in progress::count("container", &self.attachments) {
-            if self.is_valid(attachment) {
+            if self.must_keep(attachment) {
                 report.kept.push(attachment.clone());
             } else if !self.options.dry_run
                 && let Err(error) = self.detach(attachment)
@@ -391,7 +389,7 @@ impl<'a> Pruner<'a> {
     /// Whether pruning must keep an attachment, for one of two reasons:
     /// - `--keep` names the attachment.
     /// - The container is still connected, and the user has not given `--all`.
-    fn is_valid(&self, attachment: &Attachment) -> bool {
+    fn must_keep(&self, attachment: &Attachment) -> bool {
         let Attachment { container_id, ifname, .. } = attachment;
         if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {
             return true;
@@ -419,11 +417,18 @@ impl<'a> Pruner<'a> {
     /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
     /// elsewhere. Its interface defaults to `eth0`.
     fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
-        let listed = kept.iter().map(|attachment| (attachment.container_id.as_str(), attachment.ifname.as_str()));
-        let is_listed = |keep: &&Keep| listed.clone().any(|(container_id, ifname)| keep.matches(container_id, ifname));
-        let unsaved = self.options.keep.iter().filter(|keep| !is_listed(keep));
-        let unsaved = unsaved.map(|keep| (keep.container_id.as_str(), keep.ifname.as_deref().unwrap_or("eth0")));
-        listed.clone().chain(unsaved).map(|(id, ifname)| json!({"containerID": id, "ifname": ifname})).collect()
+        let mut entries = Vec::new();
+        for attachment in kept {
+            entries.push(json!({"containerID": attachment.container_id, "ifname": attachment.ifname}));
+        }
+        for keep in &self.options.keep {
+            let is_listed = kept.iter().any(|attachment| keep.matches(&attachment.container_id, &attachment.ifname));
+            if !is_listed {
+                let ifname = keep.ifname.as_deref().unwrap_or("eth0");
+                entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));
+            }
+        }
+        entries
     }
 }
 

@@ -75,14 +75,16 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
     let mut containers = Vec::new();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
         let endpoint = locator.locate(attachment);
-        let ports = if firewall.has_ports_in_nftables(&attachment.owner())? {
-            Ports::InCnmTables
+        let port_rules = if firewall.has_ports_in_nftables(&attachment.owner())? {
+            PortRules::InCnmTables
         } else {
-            Ports::NoneOrElsewhere
+            PortRules::NoneOrElsewhere
         };
         // Skip stopped containers. Also skip a container if another project's plugin has created its interface, and it
         // has no published port in cnm's nftables tables.
-        if !endpoint.is_in_use || (endpoint.link_state == LinkState::Foreign && ports == Ports::NoneOrElsewhere) {
+        if !endpoint.is_in_use
+            || (endpoint.link_state == LinkState::Foreign && port_rules == PortRules::NoneOrElsewhere)
+        {
             continue;
         }
 
@@ -95,7 +97,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
                     "its network driver is removed, so its runtime can neither disconnect it nor free its ports".into(),
                 ]
             }
-            Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, ports),
+            Ok(network) => successors.convert_attachment(&mut firewall, &network, &located, port_rules),
             Err(error) => vec![error.to_string()],
         };
         containers.push(Container { container: container::describe(attachment), network: located.network, reasons });
@@ -132,7 +134,7 @@ pub fn revert_to_reference(runtime: &Runtime, removed_directory: Option<&Path>) 
 /// Whether cnm's nftables tables have rules for a container's published ports. The reference `portmap` cannot delete
 /// such rules.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ports {
+enum PortRules {
     InCnmTables,
     NoneOrElsewhere,
 }
@@ -154,7 +156,7 @@ enum Successor {
     /// Another project's plugin, at this path.
     Foreign(PathBuf),
     /// cnm's plugin stays installed, because `cnm uninstall` has no earlier plugin of this name to restore.
-    Own,
+    StillCnm,
     /// No binary: cnm's plugin is removed with its package.
     Removed,
     /// No directory in cnm's plugin search path has this plugin. It is assumed to be another project's.
@@ -193,11 +195,11 @@ impl Successors<'_> {
                     Successor::Removed => reasons.extend(self.find_dependency_on_cnm(name, conf)),
                     Successor::Foreign(binary) => {
                         reasons.extend(describe_own_keys(name, conf));
-                        if !self.supports(&binary, &network.version) {
+                        if !self.supports_version(&binary, &network.version) {
                             outdated_plugins.push(name.to_owned());
                         }
                     }
-                    Successor::Own | Successor::Unknown => {}
+                    Successor::StillCnm | Successor::Unknown => {}
                 }
             }
         }
@@ -214,7 +216,7 @@ impl Successors<'_> {
         firewall: &mut HostFirewall,
         network: &NetworkConfig,
         attachment: &Attachment,
-        ports: Ports,
+        port_rules: PortRules,
     ) -> Vec<String> {
         // Prefer the CNI version of the saved result: the runtime may have chosen a different entry of `cniVersions`
         // than cnm would.
@@ -231,7 +233,7 @@ impl Successors<'_> {
             }
 
             let Successor::Foreign(binary) = self.find(&plugin.name) else { continue };
-            if !self.supports(&binary, version) {
+            if !self.supports_version(&binary, version) {
                 outdated_plugins.push(plugin.name.as_str());
             }
             let converted = match plugin.kind() {
@@ -240,7 +242,7 @@ impl Successors<'_> {
                         format!("cannot convert its masquerading rules for the reference plugin: {error}")
                     })
                 }
-                PluginKind::Portmap if ports == Ports::InCnmTables => {
+                PluginKind::Portmap if port_rules == PortRules::InCnmTables => {
                     convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
                         .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
                 }
@@ -262,7 +264,7 @@ impl Successors<'_> {
     }
 
     /// Whether a plugin supports a version of CNI. If its VERSION command fails, support is assumed.
-    fn supports(&mut self, binary: &Path, version: &str) -> bool {
+    fn supports_version(&mut self, binary: &Path, version: &str) -> bool {
         let query_versions = || {
             let stdout = delegate::execute(binary, &[("CNI_COMMAND", "VERSION")], br#"{"cniVersion":"1.0.0"}"#).ok()?;
             serde_json::from_value(serde_json::from_slice::<Value>(&stdout).ok()?["supportedVersions"].take()).ok()
@@ -275,7 +277,7 @@ impl Successors<'_> {
     /// Returns `None` if it does not.
     fn find_dependency_on_cnm(&mut self, name: &str, conf: &Node<'_>) -> Option<String> {
         match self.find(name) {
-            Successor::Own => {
+            Successor::StillCnm => {
                 Some(format!("it uses cnm's `{name}` plugin, and there is no replaced plugin to restore"))
             }
             Successor::Removed => {
@@ -313,7 +315,7 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
                 }
                 return Successor::Removed;
             }
-            Ok(true) => return Successor::Own,
+            Ok(true) => return Successor::StillCnm,
             Err(_) => {}
         }
     }

@@ -70,7 +70,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
         let endpoint = locator.locate(attachment);
         // `Foreign`: another project's plugin has connected the container, or its link could not be examined.
         let is_foreign = endpoint.link_state == LinkState::Foreign || attachment.is_loopback();
-        endpoint.is_in_use && !(is_foreign && is_independent(runtime, &networks, attachment))
+        endpoint.is_in_use && !(is_foreign && works_without_cnm(runtime, &networks, attachment))
     });
     let mut connected: Vec<String> =
         attachments.iter().map(|saved| format!("{} in {}", container::describe(saved), saved.network)).collect();
@@ -110,7 +110,7 @@ pub fn check_unused(runtime: &Runtime) -> Result<(), Error> {
 
 /// Whether a container keeps working without cnm: it uses none of cnm's plugins or networks, and has no published port
 /// in cnm's nftables tables.
-fn is_independent(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
+fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], attachment: &Attachment) -> bool {
     let is_cnm_network = |network: &NetworkConfig| network.metadata.origin == Origin::Cnm || network.is_built_in();
     let has_own_plugin = |network: NetworkConfig| {
         let ipam = network.ipam().and_then(|ipam| ipam.name());
@@ -168,7 +168,7 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
     let mut removed = Vec::new();
     let mut has_built_in_bridge = false;
     for network in store::networks(runtime)? {
-        has_built_in_bridge |= default_bridge::is_replaceable(&network);
+        has_built_in_bridge |= default_bridge::is_built_in_bridge(&network);
         if is_created_by_cnm(&network) {
             let _lock = runtime.lock_configurations()?;
             remove_network(runtime, &network, IfInUse::Refuse)?;

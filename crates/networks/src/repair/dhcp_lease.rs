@@ -9,7 +9,7 @@ use libcni::runtime::Runtime;
 use model::interface::addresses_of;
 
 /// The error code with which CHECK reports a difference from the expected state.
-const DRIFT: Code = Code::Other(100);
+const DIFFERENCE: Code = Code::Other(100);
 
 /// An attachment whose saved result no longer matches its DHCP lease.
 pub(crate) struct ChangedLease {
@@ -51,5 +51,5 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
         )
     };
     let attachment = Attachment { result: Some(serde_json::from_str(&current_json).ok()?), ..attachment.clone() };
-    Some(ChangedLease { attachment, difference: Error::new(DRIFT, msg) })
+    Some(ChangedLease { attachment, difference: Error::new(DIFFERENCE, msg) })
 }

@@ -10,9 +10,9 @@ use libcni::runtime::Runtime;
 use crate::engines::podman_copies::{self, is_saved, outdated, overlays};
 use crate::remove::{IfInUse, remove_network};
 
-/// The result of [`follow`], which handles the overlays that podman has created or removed.
+/// The result of [`apply_changes`], which handles the overlays that podman has created or removed.
 #[derive(Debug, Default)]
-pub(crate) struct Followed {
+pub(crate) struct PodmanChanges {
     /// The names of the overlays that are new on this host.
     pub(crate) new_overlays: Vec<String>,
     /// The errors from cleaning up the overlays that podman has removed. Their links or rules may still exist.
@@ -24,11 +24,11 @@ pub(crate) struct Followed {
 ///
 /// # Errors
 /// If the networks cannot be read, or a copy cannot be saved.
-pub(crate) fn follow(runtime: &Runtime) -> Result<Followed, Error> {
-    let mut followed = Followed::default();
+pub(crate) fn apply_changes(runtime: &Runtime) -> Result<PodmanChanges, Error> {
+    let mut changes = PodmanChanges::default();
     let networks = overlays(runtime)?;
     if networks.iter().all(is_saved) && outdated(runtime, &networks).is_empty() {
-        return Ok(followed);
+        return Ok(changes);
     }
 
     // Read the overlays again under the lock: another process may have handled a newer change while this one waited.
@@ -36,14 +36,14 @@ pub(crate) fn follow(runtime: &Runtime) -> Result<Followed, Error> {
     let networks = overlays(runtime)?;
     for copy in outdated(runtime, &networks) {
         if let Err(error) = remove_network(runtime, &copy, IfInUse::Refuse) {
-            followed.removal_errors.push(
+            changes.removal_errors.push(
                 error.context(format!("podman has removed the network {}, but cnm cannot remove its copy", copy.name)),
             );
         }
     }
     for network in networks.into_iter().filter(|network| !is_saved(network)) {
         podman_copies::save(&network)?;
-        followed.new_overlays.push(network.name);
+        changes.new_overlays.push(network.name);
     }
-    Ok(followed)
+    Ok(changes)
 }

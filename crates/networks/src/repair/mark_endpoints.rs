@@ -72,8 +72,8 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
     Ok(count)
 }
 
-/// Returns when cnm replaced the plugin with this name. Returns `None` if cnm has not replaced it, or if a plugin
-/// directory still has another project's binary of that name.
+/// Returns the time at which cnm replaced the plugin with this name. Returns `None` if cnm has not replaced it, or if a
+/// plugin directory still has another project's binary of that name.
 fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
     let mut replacement_times = Vec::new();
     let directories = runtime.path.split(':').chain(PLUGINS.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
@@ -115,7 +115,8 @@ fn mark_endpoint(locator: &Locator, attachment: &Attachment) -> Result<Marking, 
     let addresses: Vec<IpNet> = attachment.addresses().iter().filter_map(|address| address.parse().ok()).collect();
     let set_alias = Change::Alias(LinkName::Index(link.index), attachment.owner().alias(&addresses));
     let mut kernel = Sandbox::at(&endpoint.netns).open()?;
-    // Give the sandbox an nsid, as ADD does: cnm searches for its link aliases only in namespaces with an nsid.
+    // Give the sandbox an nsid, as ADD does. Without one, cnm would skip this namespace when it later searches for the
+    // alias that is set below.
     kernel.assign_sandbox_id()?;
     for result in kernel.apply(netns, &[set_alias]) {
         result?;

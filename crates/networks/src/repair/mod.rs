@@ -85,10 +85,11 @@ pub(crate) fn repair_attachments(
     let outdated = if mode == RepairMode::Differences { outdated_networks(attachments) } else { HashSet::new() };
 
     // If several containers publish the same host port, the oldest one must get the port back. So the newer containers
-    // (`waiting`) are repaired last, one at a time.
-    let waiting = held_ports::waiting(runtime, attachments);
-    let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !waiting.contains(index)).collect();
-    // Begin with one container of each network, because its repair restores the links and rules that all share.
+    // are repaired last, one at a time.
+    let later_publishers = held_ports::later_publishers(runtime, attachments);
+    let mut order: Vec<usize> = (0..attachments.len()).filter(|index| !later_publishers.contains(index)).collect();
+    // Begin with one container of each network, because its repair restores the links and rules that all share. That
+    // container gets the key `false`, which sorts first.
     let mut seen_networks = HashSet::new();
     order.sort_by_cached_key(|&index| !seen_networks.insert(&attachments[index].network));
 
@@ -104,9 +105,9 @@ pub(crate) fn repair_attachments(
         }
     };
     let mut outcomes = parallel::visit(runtime, &order, repair_one);
-    outcomes.extend(waiting.iter().map(|index| repair_one(runtime, index)));
+    outcomes.extend(later_publishers.iter().map(|index| repair_one(runtime, index)));
 
-    let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(waiting).zip(outcomes).collect();
+    let mut outcomes: Vec<(usize, Outcome)> = order.into_iter().chain(later_publishers).zip(outcomes).collect();
     outcomes.sort_by_key(|(index, _)| *index);
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
 }
@@ -139,11 +140,10 @@ fn outdated_networks(attachments: &[Attachment]) -> HashSet<&str> {
 fn define_missed_overlays(runtime: &Runtime) -> Result<(), Error> {
     let mut missed_overlays = store::read_networks(runtime)?.networks;
     // Of the networks created by cnm, podman or Docker, keep the overlays whose definition the agent has not saved.
-    // `definition` is `None` for a network that does not use `overlay-agent`.
     missed_overlays.retain(|network| {
         network.metadata.origin != Origin::Other
-            && definitions::definition(network).is_some()
-            && !definitions::is_defined(&network.name)
+            && definitions::is_agent_overlay(network)
+            && !definitions::has_agent_saved_options(&network.name)
     });
     if !missed_overlays.is_empty() {
         // Keep other commands from removing an overlay while this function passes its definition to the cluster.
@@ -164,7 +164,7 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     loop {
         let overlays = podman_copies::overlays(runtime)?;
         // Clean up after the overlays that podman has removed.
-        for error in follow_podman::follow(runtime)?.removal_errors {
+        for error in follow_podman::apply_changes(runtime)?.removal_errors {
             runtime.warn(error);
         }
         ingress::join_all(runtime, is_selected)?;
@@ -176,25 +176,25 @@ pub fn join_ingress_networks(runtime: &Runtime, name: Option<&str>) -> Result<()
     }
 }
 
-/// Repairs the attachment `listed`. Reads its saved CNI result again first, because the container may have been
+/// Repairs one attachment. Reads its saved CNI result again first, because the container may have been
 /// disconnected or reconnected since the caller read it.
 fn repair_attachment(
     runtime: &Runtime,
     locator: &Locator,
-    listed: &Attachment,
+    listed_attachment: &Attachment,
     host_attachments: &[Attachment],
     mode: RepairMode,
 ) -> Result<RepairReport, Error> {
     // Find the container's network namespace and interface in the kernel.
-    let endpoint = locator.locate(listed);
+    let endpoint = locator.locate(listed_attachment);
     // If a container's interface is missing, `cnm repair --watch` (`HostOnly`) changes nothing, and needs no lock.
     // Locking would create a lock file, even on a host whose containers do not use cnm's plugins.
     let is_only_reported = mode == RepairMode::HostOnly && endpoint.link_state == LinkState::Missing;
     let lock = if is_only_reported { None } else { lock(&endpoint.netns)? };
-    let Some(attachment) = runtime.cache.read_again(listed) else {
+    let Some(attachment) = runtime.cache.read_again(listed_attachment) else {
         return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
     };
-    if attachment != *listed {
+    if attachment != *listed_attachment {
         // The container was connected again since the attachments were read, perhaps with other addresses.
         drop(lock);
         return repair_attachment(runtime, &Locator::default(), &attachment, host_attachments, mode);
@@ -241,14 +241,14 @@ fn repair_gateway_order(
     mode: RepairMode,
     differences: &mut Vec<Error>,
 ) -> Result<(), Error> {
-    let Some(order) = GatewayOrder::of(attachment, host_attachments) else { return Ok(()) };
+    let Some(order) = GatewayOrder::for_sandbox_of(attachment, host_attachments) else { return Ok(()) };
     if differences.is_empty() && order.find_difference()?.is_none() {
         return Ok(());
     }
 
     // The sandbox may have been connected to another network since `host_attachments` was read.
     let current_attachments = runtime.attachments()?;
-    let Some(order) = GatewayOrder::of(attachment, &current_attachments) else { return Ok(()) };
+    let Some(order) = GatewayOrder::for_sandbox_of(attachment, &current_attachments) else { return Ok(()) };
     if differences.is_empty() {
         differences.extend(order.find_difference()?);
     }

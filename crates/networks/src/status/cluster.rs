@@ -48,7 +48,7 @@ pub(super) fn examine(findings: &mut Findings, status: &Status, networks: &[Netw
     // Tell the user whether test packets were sent to the other hosts' VXLAN ports. `host.ports` holds the results, and
     // is empty for an untested host.
     if status.hosts.iter().any(|host| !host.ports.is_empty()) {
-        findings.note("the paths to other hosts", Ok(()));
+        findings.record_check("the paths to other hosts", Ok(()));
     }
     let has_tunnel = |host: &Host| overlays.iter().any(|(vni, _)| host.tunnel_addresses.contains_key(vni));
     let untested = status.hosts.iter().filter(|host| host.alive && host.ports.is_empty() && has_tunnel(host));

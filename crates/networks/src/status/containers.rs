@@ -67,7 +67,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     let unchecked = unchecked_by_reason.values().sum();
     // `cnm status` lists what it has examined. Add to that list only if some container was really checked.
     if has_intact || !broken.is_empty() {
-        findings.note("the links, addresses and firewall rules of containers", Ok(()));
+        findings.record_check("the links, addresses and firewall rules of containers", Ok(()));
     }
     for (reason, count) in unchecked_by_reason {
         let containers = if count == 1 { "container was" } else { "containers were" };
@@ -80,7 +80,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
 }
 
 /// Reports the host ports that two containers publish. `only_network` limits the report to one network.
-pub(super) fn examine_ports(
+pub(super) fn examine_port_conflicts(
     findings: &mut Findings,
     runtime: &Runtime,
     attachments: &[Attachment],
@@ -90,10 +90,10 @@ pub(super) fn examine_ports(
     let held = match held_ports::list(runtime, attachments) {
         Ok(held) if held.is_empty() => return,
         Ok(held) => held,
-        Err(error) => return findings.note(SUBJECT, Err(error)),
+        Err(error) => return findings.record_check(SUBJECT, Err(error)),
     };
-    let examined = examine_ended_holders(findings, runtime, attachments, &held, only_network);
-    findings.note(SUBJECT, examined);
+    let examined = examine_ports_of_exited_containers(findings, runtime, attachments, &held, only_network);
+    findings.record_check(SUBJECT, examined);
 
     // Group by host port, protocol and IP family. `target.0` is the container's address.
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
@@ -113,7 +113,7 @@ pub(super) fn examine_ports(
             // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
             // is paired with itself.
             if first.container_id < second.container_id
-                && held_port.is_at(other_port.port.host)
+                && held_port.collides_at(other_port.port.host)
                 && let Some(Attachment { network, .. }) = concerned
                 && reported.insert((&first.container_id, &second.container_id))
             {
@@ -132,7 +132,7 @@ pub(super) fn examine_ports(
 
 /// Reports running containers whose published port still leads to a container that has exited without DEL. `held` lists
 /// the published ports of the running containers.
-fn examine_ended_holders(
+fn examine_ports_of_exited_containers(
     findings: &mut Findings,
     runtime: &Runtime,
     attachments: &[Attachment],
@@ -140,10 +140,10 @@ fn examine_ended_holders(
     only_network: Option<&str>,
 ) -> Result<(), Error> {
     let mut reported = BTreeSet::new();
-    for ended in held_ports::list_of(runtime, attachments, NetnsState::Deleted)? {
-        let port = ended.port.port;
-        let protocol = ended.port.protocol;
-        let (target, _) = ended.port.target;
+    for exited in held_ports::list_by_netns_state(runtime, attachments, NetnsState::Deleted)? {
+        let port = exited.port.port;
+        let protocol = exited.port.protocol;
+        let (target, _) = exited.port.target;
         // If a running container has reused the exited container's address, the port's rules may belong to the running
         // container.
         if held.iter().any(|held_port| held_port.port.target.0 == target) {
@@ -151,21 +151,21 @@ fn examine_ended_holders(
         }
         // Of the containers that publish the same port, the first gets the connections, and later ones wait.
         // `saved_at`, the time of a container's cached result, shows which came first.
-        let waits = |held_port: &&HeldPort<'_>| {
+        let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
-                && held_port.is_at(ended.port.host)
+                && held_port.collides_at(exited.port.host)
                 && only_network.is_none_or(|name| held_port.holder.network == name)
-                && runtime.cache.saved_at(ended.holder) < runtime.cache.saved_at(held_port.holder)
+                && runtime.cache.saved_at(exited.holder) < runtime.cache.saved_at(held_port.holder)
         };
-        if let Some(HeldPort { holder, .. }) = held.iter().find(waits)
+        if let Some(HeldPort { holder, .. }) = held.iter().find(is_waiting)
             && reported.insert(&holder.container_id)
         {
             let advice =
-                format!("the host port still leads to the ended container; run: cnm prune {}", ended.holder.network);
+                format!("the host port still leads to the ended container; run: cnm prune {}", exited.holder.network);
             let waiting = describe(holder);
-            let ended = describe(ended.holder);
+            let exited = describe(exited.holder);
             let error =
-                Error::config(format!("{waiting} waits for port {port}/{protocol} of {ended}, which has ended"));
+                Error::config(format!("{waiting} waits for port {port}/{protocol} of {exited}, which has ended"));
             findings.add(network_problem(&holder.network, error.with_details(advice)));
         }
     }
@@ -174,13 +174,17 @@ fn examine_ended_holders(
 
 /// Lists as "not examined" the containers that cnm's plugins have connected, but that have no cached result.
 /// `only_network` limits the list to one network.
-pub(super) fn note_unsaved(findings: &mut Findings, attachments: &[Attachment], only_network: Option<&str>) {
+pub(super) fn record_unsaved_as_not_examined(
+    findings: &mut Findings,
+    attachments: &[Attachment],
+    only_network: Option<&str>,
+) {
     let connected = Linux::open(None)
         .map_err(Error::from)
         .and_then(|mut host| lifecycle::connected_endpoints(&mut host, only_network));
     let mut connected = match connected {
         Ok(connected) => connected,
-        Err(error) => return findings.note("containers without a saved result", Err(error)),
+        Err(error) => return findings.record_check("containers without a saved result", Err(error)),
     };
     let saved =
         BTreeSet::from_iter(attachments.iter().map(|attachment| (&attachment.container_id, &attachment.ifname)));

@@ -55,7 +55,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Ve
         daemons.push(Daemon { name, state });
     }
     // Record that this check has run, whether or not it has found problems.
-    findings.note("daemons", Ok(()));
+    findings.record_check("daemons", Ok(()));
     daemons
 }
 

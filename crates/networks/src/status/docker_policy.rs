@@ -30,7 +30,7 @@ pub(super) fn examine(findings: &mut Findings) {
              `ExecStartPre=iptables -w -P FORWARD DROP` to [Service] with `systemctl edit docker`",
         ));
     }
-    findings.note("Docker's policy of FORWARD", rules.map(drop));
+    findings.record_check("Docker's policy of FORWARD", rules.map(drop));
 }
 
 /// Lists the table `filter` with the variant of iptables that Docker runs.

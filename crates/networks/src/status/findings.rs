@@ -61,12 +61,13 @@ impl Findings {
         }
     }
 
-    /// Records whether the check `what` could run: in `examined` if `result` is `Ok`, and otherwise in `not_examined`.
-    pub(super) fn note(&mut self, what: &'static str, result: Result<(), Error>) {
+    /// Records whether the check `subject` could run: in `examined` if `result` is `Ok`, and otherwise in
+    /// `not_examined`.
+    pub(super) fn record_check(&mut self, subject: &'static str, result: Result<(), Error>) {
         match result {
-            Ok(()) if self.examined.contains(&what) => {}
-            Ok(()) => self.examined.push(what),
-            Err(error) => self.not_examined.push(format!("{what}: {error}")),
+            Ok(()) if self.examined.contains(&subject) => {}
+            Ok(()) => self.examined.push(subject),
+            Err(error) => self.not_examined.push(format!("{subject}: {error}")),
         }
     }
 

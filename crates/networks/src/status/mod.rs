@@ -40,7 +40,7 @@ use crate::engines::multi_engine;
 use crate::properties::driver;
 use crate::repair::host;
 use crate::store::conflist::is_for_pods;
-use crate::trace::probes::{self, Ports, Probes};
+use crate::trace::probes::{self, ProbedPorts, Probes};
 use crate::{cni_status, store};
 
 /// The subjects that `cnm status` can never check. They are listed under "not examined".
@@ -107,21 +107,20 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     let findings = &mut report.findings;
     if !is_agent_down {
         // Report name clashes: the cluster has an overlay, and this host has a non-overlay network of the same name.
-        for network in remote_overlays::hiding(&networks) {
-            findings.add(network_problem(&network.name, remote_overlays::hiding_error(network)));
+        for network in remote_overlays::networks_hiding_overlays(&networks) {
+            findings.add(network_problem(&network.name, remote_overlays::hidden_overlay_error(network)));
         }
     }
     report.daemons.extend(daemons::examine(findings, &multi_engine::descriptions(runtime)?));
     pod_network::examine(findings, &networks);
     docker_policy::examine(findings);
     // Report the host ports that two containers publish, in any network (`None`).
-    containers::examine_ports(findings, runtime, &attachments, None);
+    containers::examine_port_conflicts(findings, runtime, &attachments, None);
 
     for network in progress::count("network", &networks) {
         let name = &network.name;
         // Skip STATUS for an overlay while the agent is down: the plugin would only report the agent's failure again.
-        // Only an overlay that uses `overlay-agent` has a `definition`.
-        let lacks_agent = is_agent_down && definitions::definition(network).is_some();
+        let lacks_agent = is_agent_down && definitions::is_agent_overlay(network);
         let error = if lacks_agent { None } else { examine_cni_status(findings, runtime, network).err() };
         let can_start = !lacks_agent && error.is_none();
         if let Some(error) = error {
@@ -139,16 +138,15 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
         });
     }
 
-    report.probes = probes::run(&networks, &attachments, Ports::All);
+    report.probes = probes::run(&networks, &attachments, ProbedPorts::All);
     findings.add_probes(&report.probes);
     for network in &mut report.networks {
         network.ready &= !findings.has_problem_in(&network.name);
     }
 
-    // List the containers without a saved CNI result as "not examined".
-    containers::note_unsaved(findings, &attachments, None);
+    containers::record_unsaved_as_not_examined(findings, &attachments, None);
     let host_result = report.add_host();
-    report.findings.note("firewall chains that drop by default", host_result);
+    report.findings.record_check("firewall chains that drop by default", host_result);
     report.findings.not_examined.push(NEVER_EXAMINED.into());
     Ok(report)
 }
@@ -199,7 +197,7 @@ fn examine_cni_status(findings: &mut Findings, runtime: &Runtime, network: &Netw
     ignored_keys::examine_plugins(findings, runtime, network);
     let has_status = cni_status::check_network(runtime, network)?;
     if has_status {
-        findings.note(STATUS_SUBJECT, Ok(()));
+        findings.record_check(STATUS_SUBJECT, Ok(()));
     } else if is_root() {
         let reason = "a plugin or the configuration lacks CNI 1.1.0, which STATUS needs";
         findings.not_examined.push(format!("network {name}: {STATUS_SUBJECT}: {reason}"));
@@ -230,8 +228,8 @@ pub struct NetworkReport {
 pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkReport, Error> {
     let network = match remote_overlays::find(runtime, argument) {
         Some(network) if !runtime.cache.has_attachment_to(&network.name) => {
-            // The overlay exists only on other hosts. `describe` fails if `cnm` could not create it on this host.
-            remote_overlays::describe(&network.name).map(|_| network)?
+            // The overlay exists only on other hosts. Fail if `cnm` could not create it on this host.
+            remote_overlays::settings_for_creation(&network.name).map(|_| network)?
         }
         _ => store::described_network(runtime, argument)?,
     };
@@ -244,22 +242,21 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
 
     let attachments = runtime.attachments()?;
     let unchecked = containers::examine(&mut findings, runtime, &network.name, &attachments);
-    containers::examine_ports(&mut findings, runtime, &attachments, Some(&network.name));
-    containers::note_unsaved(&mut findings, &attachments, Some(&network.name));
+    containers::examine_port_conflicts(&mut findings, runtime, &attachments, Some(&network.name));
+    containers::record_unsaved_as_not_examined(&mut findings, &attachments, Some(&network.name));
     if network.name == pod_routes::NETWORK {
         pod_network::examine(&mut findings, std::slice::from_ref(&network));
     }
-    // Only an overlay that uses `overlay-agent` has a `definition`.
-    if definitions::definition(&network).is_some() {
+    if definitions::is_agent_overlay(&network) {
         let status = agent::examine_hosts()?;
         cluster::examine(&mut findings, &status, std::slice::from_ref(&network), Coverage::OnlyNetworks);
     }
 
-    let probes = probes::run(std::slice::from_ref(&network), &attachments, Ports::OfNetworks);
-    // COMPAT(0.3.0): that release fails with code 51 if a firewall's policy or catch-all rule drops the network's
-    // packets. Scripts may rely on that, so return the same error instead of a report.
+    let probes = probes::run(std::slice::from_ref(&network), &attachments, ProbedPorts::OfNetworks);
+    // COMPAT(0.3.0): that release fails with `Code::LimitedConnectivity` if a firewall's policy or catch-all rule drops
+    // the network's packets. Scripts may rely on that, so return the same error instead of a report.
     if findings.problems.is_empty()
-        && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_by_default)
+        && let Some(cut_off) = probes.cut_off.iter().find(|cut_off| cut_off.is_default_drop)
     {
         return Err(cut_off.error.clone());
     }
@@ -294,7 +291,7 @@ impl Report {
     /// agent does not answer.
     fn add_cluster(&mut self, networks: &[NetworkConfig]) -> bool {
         let is_needed = Path::new(CONFIG_FILE).exists()
-            || networks.iter().any(|network| definitions::definition(network).is_some())
+            || networks.iter().any(definitions::is_agent_overlay)
             || matches!(Listener::at(Path::new(OVERLAY_AGENT_SOCKET)), Listener::Running(_));
         let state = match is_needed.then(agent::examine_hosts) {
             None => "not needed",

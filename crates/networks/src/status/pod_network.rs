@@ -20,7 +20,7 @@ pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) {
         for problem in reported {
             findings.add(in_pod_network(problem));
         }
-        findings.note(SUBJECT, Ok(()));
+        findings.record_check(SUBJECT, Ok(()));
     } else if networks.iter().any(has_pod_routes) {
         // The daemon is not running. Its tunnel device and its routes to other nodes stay after it exits. So if the
         // device is missing, the daemon has not set up the routes since the boot.

@@ -39,7 +39,7 @@ pub(super) fn examine(findings: &mut Findings, network: &str, containers: &[&Att
         let msg = format!("{}{} may be cut off: {msg}", describe(attachment), and_more(misrouted.len() - 1));
         findings.add(network_problem(network, Error::config(msg).with_details(details)));
     }
-    findings.note(SUBJECT, examined.map(drop));
+    findings.record_check(SUBJECT, examined.map(drop));
 }
 
 /// The host's links and addresses, and a socket for route lookups.
@@ -55,12 +55,10 @@ impl HostRouting<'_> {
     ///
     /// The fault's message is printed after "CONTAINER may be cut off:", so "its packets" are the container's.
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
-        // `routed` is a container address whose gateway is this host. `routed.device` is the host's link with the
-        // gateway address, usually the bridge.
         for routed in routed_addresses(self.host, attachment) {
             // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a
             // master). The host's own packets do not use a VRF's routing table.
-            if routed.device.master == 0 {
+            if routed.gateway_link.master == 0 {
                 // Test two packets that the host itself sends (input link `lo`, given with index 0): one without a
                 // source address, and one from the gateway address. Only the second packet reveals a policy rule that
                 // matches the containers' subnet as source.
@@ -85,11 +83,15 @@ impl HostRouting<'_> {
     /// container's gateway address (usually the bridge).
     fn examine_inbound(&mut self, routed: &RoutedAddress<'_>, packet: Packet<'_>) -> Result<Option<Error>, Error> {
         let subnet = routed.address.trunc();
-        let device = routed.device;
+        let gateway_link = routed.gateway_link;
         let msg = match self.table.route(packet)? {
-            Some(route) if route.links.contains(&device.index) => return Ok(None),
+            Some(route) if route.links.contains(&gateway_link.index) => return Ok(None),
             Some(route) => {
-                format!("{} takes the container's packets away from {}", self.describe(packet, &route)?, device.name)
+                format!(
+                    "{} takes the container's packets away from {}",
+                    self.describe(packet, &route)?,
+                    gateway_link.name
+                )
             }
             None => format!("{} drops the packets to the container", self.table.describe_refusal(packet)?),
         };
@@ -110,13 +112,14 @@ impl HostRouting<'_> {
     /// container.
     fn examine_forwarding(&mut self, routed: &RoutedAddress<'_>) -> Result<Option<Error>, Error> {
         let address = routed.address.addr();
-        let device = routed.device;
-        // `outside` stands for the Internet: normally, only the default route matches this address.
-        let outside = outside_address(Family::of(address));
-        let packet = Packet { to: outside, from: Some((address, device.index, &device.name)), mark: 0 };
+        let gateway_link = routed.gateway_link;
+        // Normally, only the default route matches this address.
+        let internet_address = outside_address(Family::of(address));
+        let packet =
+            Packet { to: internet_address, from: Some((address, gateway_link.index, &gateway_link.name)), mark: 0 };
         let Some(route) = self.table.route(packet)? else {
             // A missing route is no fault in a VRF, or if the host itself has no route to the Internet.
-            if device.master != 0 {
+            if gateway_link.master != 0 {
                 return Ok(None);
             }
             if self.table.route(Packet { from: None, ..packet })?.is_none() {
@@ -143,10 +146,13 @@ impl HostRouting<'_> {
             )));
         }
         // If the next hop is on the container's own link, replies reach the container without being routed by the host.
-        if uplink.index == device.index {
+        if uplink.index == gateway_link.index {
             return Ok(None);
         }
-        self.examine_inbound(routed, Packet { to: address, from: Some((outside, uplink.index, &uplink.name)), mark: 0 })
+        self.examine_inbound(
+            routed,
+            Packet { to: address, from: Some((internet_address, uplink.index, &uplink.name)), mark: 0 },
+        )
     }
 
     fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute) -> Result<String, Error> {

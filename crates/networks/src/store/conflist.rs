@@ -18,7 +18,7 @@ pub(crate) fn is_for_pods(directory: &Path, file: &Path) -> bool {
 
 /// On a Kubernetes node, fails if the new `file` would sort first in `directory`. containerd and CRI-O would then
 /// connect all new pods to the new network.
-pub(crate) fn check_order(directory: &Path, file: &Path) -> Result<(), Error> {
+pub(crate) fn check_not_pod_network(directory: &Path, file: &Path) -> Result<(), Error> {
     let first = first_file(directory)?;
     if first.is_some_and(|first| *first < *file) || !Path::new(KUBELET).exists() {
         return Ok(());

@@ -188,8 +188,9 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
 /// Docker's API.
 pub(crate) fn add_networks(directory: &mut Directory, config_dir: &Path) {
     for (file, saved) in read_all() {
-        match saved.and_then(|saved| Ok((saved.name.is_some(), saved.to_cni(config_dir)?))) {
-            Ok((true, network)) => directory.networks.push(network),
+        let has_name = saved.as_ref().is_ok_and(|saved| saved.name.is_some());
+        match saved.and_then(|saved| saved.to_cni(config_dir)) {
+            Ok(network) if has_name => directory.networks.push(network),
             Ok(_) => {}
             Err(error) => directory.invalid_files.push((file, error.to_string())),
         }

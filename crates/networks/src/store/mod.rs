@@ -52,8 +52,8 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
     Ok((content, hidden))
 }
 
-/// Returns the network with this name or id. Unlike [`needed_network`], also finds a network that has no configuration
-/// file, from its containers' saved CNI [`results`].
+/// Returns the network with this name or id. Unlike [`network_or_suggest_create`], also finds a network that has no
+/// configuration file, from its containers' saved CNI [`results`].
 pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
     // Search the saved results even if a built-in network matches. nerdctl, for example, has its own network `bridge`,
@@ -61,7 +61,7 @@ pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkCon
     if find(runtime, &networks, argument).is_none_or(NetworkConfig::is_built_in) {
         results::add_networks(runtime, &mut networks, &runtime.cache.read().unwrap_or_default().attachments);
     }
-    find(runtime, &networks, argument).cloned().map_or_else(|| needed_network(runtime, argument), Ok)
+    find(runtime, &networks, argument).cloned().map_or_else(|| network_or_suggest_create(runtime, argument), Ok)
 }
 
 /// Returns the network with this name or id.
@@ -82,9 +82,8 @@ pub fn network_among(runtime: &Runtime, known: &[NetworkConfig], argument: &str)
 /// Returns the network with this name or id. If there is none, the error may suggest `cnm network create`.
 ///
 /// Use [`network`] where that advice makes no sense, as when removing a network.
-pub fn needed_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
-    // Do not suggest a name that `cnm network create` would refuse: `default` (`RESERVED_NETWORK_NAME`), or an invalid
-    // name.
+pub fn network_or_suggest_create(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
+    // Do not suggest a name that `cnm network create` would refuse.
     if argument == RESERVED_NETWORK_NAME || cni::validate_network_name(argument).is_err() {
         return network(runtime, argument);
     }

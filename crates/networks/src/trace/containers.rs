@@ -44,16 +44,16 @@ pub(super) struct Containers {
     /// One entry for each network namespace.
     pub(super) all: Vec<Container>,
     attachments: Vec<Attachment>,
-    of_engines: Vec<EngineContainer>,
+    engine_containers: Vec<EngineContainer>,
 }
 
 impl Containers {
     /// Lists this host's containers from three sources: the saved CNI results, the conmon processes of podman and
-    /// CRI-O, and `of_engines`, which the caller has fetched from Docker.
-    pub(super) fn list(runtime: &Runtime, mut of_engines: Vec<EngineContainer>) -> Result<Self, Error> {
+    /// CRI-O, and `engine_containers`, which the caller has fetched from Docker.
+    pub(super) fn list(runtime: &Runtime, mut engine_containers: Vec<EngineContainer>) -> Result<Self, Error> {
         let mut attachments = runtime.attachments()?;
         attachments.retain(|attachment| !attachment.is_loopback());
-        of_engines.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
+        engine_containers.extend(processes_named("conmon").iter().filter_map(|process| read_conmon(process)));
 
         let locator = Locator::default();
         let mut by_inode: BTreeMap<u64, Container> = BTreeMap::new();
@@ -74,7 +74,9 @@ impl Containers {
         }
 
         // `read_container` fails for containers that have just ended, or that use the host's network. Skip them.
-        for container in of_engines.iter().filter_map(|one| read_container(&one.name, one.netns()).ok()) {
+        for container in
+            engine_containers.iter().filter_map(|container| read_container(&container.name, container.netns()).ok())
+        {
             let Some(inode) = inode(&container.netns) else { continue };
             let known = by_inode.entry(inode).or_insert_with(|| container.clone());
             for address in container.addresses {
@@ -85,7 +87,7 @@ impl Containers {
                 }
             }
         }
-        Ok(Self { all: by_inode.into_values().collect(), attachments, of_engines })
+        Ok(Self { all: by_inode.into_values().collect(), attachments, engine_containers })
     }
 
     pub(super) fn with_address(&self, address: IpAddr) -> Option<&Container> {
@@ -114,7 +116,7 @@ impl Containers {
         if named_netns::is_valid_name(argument) && sandbox.exists() {
             return Ok(Some(sandbox.to_string_lossy().into_owned()));
         }
-        if let Some(container) = self.of_engines.iter().find(|container| container.name == argument) {
+        if let Some(container) = self.engine_containers.iter().find(|container| container.name == argument) {
             return Ok(Some(container.netns()));
         }
 
@@ -125,7 +127,11 @@ impl Containers {
             name = pod;
         }
         let Some(attachment) = container::find(&attachments, name)? else {
-            return Ok(self.of_engines.iter().find(|one| is_prefix_of(argument, &one.id)).map(EngineContainer::netns));
+            return Ok(self
+                .engine_containers
+                .iter()
+                .find(|container| is_prefix_of(argument, &container.id))
+                .map(EngineContainer::netns));
         };
         let endpoint = Locator::default().locate(attachment);
         if endpoint.netns_state != NetnsState::Exists {

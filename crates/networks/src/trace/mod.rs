@@ -1,4 +1,4 @@
-//! `cnm trace FROM TO`: resolves the client and the server (the two ends), as in `cnm trace web db:5432`. The crate
+//! `cnm trace FROM TO`: resolves the client and the server, as in `cnm trace web db:5432`. The crate
 //! `packet_trace` then follows a test packet, the probe, through this host.
 
 mod containers;
@@ -21,6 +21,8 @@ pub use self::target::Target;
 
 /// The argument of `cnm trace` that names this host as the client or the server.
 const HOST: &str = "host";
+/// The maximum number of addresses that the report lists for a resolved name.
+const MAX_LISTED_ADDRESSES: usize = 4;
 
 /// The command line of `cnm trace`.
 #[derive(Debug, Clone)]
@@ -39,7 +41,7 @@ pub struct TraceOptions {
     pub lists_rules: bool,
 }
 
-/// Traces a connection. `of_engines` lists Docker's running containers, which may have no saved CNI result.
+/// Traces a connection. `engine_containers` lists Docker's running containers, which may have no saved CNI result.
 ///
 /// If the test packet has left for another host of the cluster and the connection has failed, also returns the
 /// `cnm trace` command to run on that host.
@@ -49,50 +51,54 @@ pub struct TraceOptions {
 pub fn trace(
     runtime: &Runtime,
     options: &TraceOptions,
-    of_engines: Vec<EngineContainer>,
+    engine_containers: Vec<EngineContainer>,
 ) -> Result<(Report, Option<Continuation>), Error> {
-    let mut ends = Ends { host: Namespace::host()?, containers: Containers::list(runtime, of_engines)?, options };
-    let source = ends.find_source()?;
-    let (addresses, name_step) = match ends.find_server(&source)? {
+    let mut resolver = ArgumentResolver {
+        host: Namespace::host()?,
+        containers: Containers::list(runtime, engine_containers)?,
+        options,
+    };
+    let source = resolver.find_source()?;
+    let (addresses, name_step) = match resolver.find_server(&source)? {
         Server::At(addresses, name_step) => (addresses, name_step),
         Server::Unresolved(cause) => return Ok((Report { cause: Some(cause), ..Report::default() }, None)),
     };
 
     let request = Request {
-        destination: (ends.choose_address(&source, addresses)?, options.to.port).into(),
+        destination: (resolver.choose_address(&source, addresses)?, options.to.port).into(),
         source,
         protocol: options.to.protocol,
         size: options.size.unwrap_or_default(),
         lists_rules: options.lists_rules,
-        containers: &ends.containers.all,
+        containers: &resolver.containers.all,
     };
-    let mut report = packet_trace::trace(&ends.host, &request)?;
+    let mut report = packet_trace::trace(&resolver.host, &request)?;
     if let Some(text) = name_step {
         report.steps.insert(0, Step { kind: StepKind::Name, text });
     }
-    let continuation = continuation::find(&ends.host, &request, &report);
+    let continuation = continuation::find(&resolver.host, &request, &report);
     Ok((report, continuation))
 }
 
 /// What the argument `TO` stands for.
 enum Server {
-    /// The server's addresses, and a sentence that says how its name was resolved.
+    /// The server's addresses, and a sentence that says how its name was resolved. `None` if DNS was not tried.
     At(Vec<IpAddr>, Option<String>),
     Unresolved(Cause),
 }
 
 /// Resolves the arguments `FROM` and `TO` of `cnm trace` to a client and a server.
-struct Ends<'a> {
+struct ArgumentResolver<'a> {
     host: Namespace,
     containers: Containers,
     options: &'a TraceOptions,
 }
 
-impl Ends<'_> {
+impl ArgumentResolver<'_> {
     fn find_source(&mut self) -> Result<Source, Error> {
         let TraceOptions { from, interface, .. } = self.options;
         let source = match from.trim_matches(['[', ']']).parse::<IpAddr>().map(|address| address.to_canonical()) {
-            Ok(address) if self.is_own(address) => Source::Host(Some(address)),
+            Ok(address) if self.is_host_address(address) => Source::Host(Some(address)),
             Ok(address) => match self.containers.with_address(address) {
                 Some(container) => Source::Container(container.clone(), Some(address)),
                 None => {
@@ -113,7 +119,7 @@ impl Ends<'_> {
         Ok(source)
     }
 
-    fn is_own(&self, address: IpAddr) -> bool {
+    fn is_host_address(&self, address: IpAddr) -> bool {
         self.host.link_with(address).is_some() || linux::is_own_address(address).unwrap_or(false)
     }
 
@@ -129,17 +135,18 @@ impl Ends<'_> {
         // If the client is a container, try its DNS before this host's container names. The DNS may also know aliases,
         // and containers on other hosts.
         let client = if let Source::Container(client, _) = source { Some(client) } else { None };
-        let mut failure = None;
+        let mut dns_failure = None;
         // A name with a slash is a path or a pod's `NAMESPACE/NAME`, which DNS cannot resolve.
         if client.is_some() && !name.contains('/') {
             match resolve_name(client, name)? {
-                Server::Unresolved(cause) => failure = Some(cause),
+                Server::Unresolved(cause) => dns_failure = Some(cause),
                 resolved => return Ok(resolved),
             }
         }
 
-        let note = failure.as_ref().map(|cause| format!("{}; using the address of the container {name}", cause.text));
-        match (self.containers.find(name)?, failure) {
+        let note =
+            dns_failure.as_ref().map(|cause| format!("{}; using the address of the container {name}", cause.text));
+        match (self.containers.find(name)?, dns_failure) {
             (Some(Source::Container(server, _)), _) => Ok(Server::At(server.addresses, note)),
             // The container uses the host's network namespace.
             (Some(_), _) => Ok(Server::At(self.host_addresses_for(source), note)),
@@ -190,11 +197,11 @@ impl Ends<'_> {
         };
 
         // Refuse a trace between two other machines: the host would send out a probe with a forged source address.
-        let is_here = self.is_own(address) || self.containers.with_address(address).is_some();
-        if matches!(source, Source::Elsewhere { .. }) && !is_here {
+        let is_on_this_host = self.is_host_address(address) || self.containers.with_address(address).is_some();
+        if matches!(source, Source::Elsewhere { .. }) && !is_on_this_host {
             return Err(Error::config(format!("neither {from} nor {address} is on this host")).with_details(
                 "run the trace on the source's or the destination's host; if NAT forwards the destination address \
-                 to this host, name `host` as the destination",
+                 to this host, replace that address with the word `host`, as in `cnm trace CLIENT host:PORT`",
             ));
         }
         check_unicast(address)
@@ -204,7 +211,10 @@ impl Ends<'_> {
 fn resolve_name(client: Option<&Container>, name: &str) -> Result<Server, Error> {
     Ok(match resolve(client, name)? {
         Resolution::Found { addresses, source } => {
-            let list = system::message::short_list(Vec::from_iter(addresses.iter().map(IpAddr::to_string)), 4);
+            let list = system::message::short_list(
+                Vec::from_iter(addresses.iter().map(IpAddr::to_string)),
+                MAX_LISTED_ADDRESSES,
+            );
             Server::At(addresses, Some(format!("{source} resolves {name} to {list}")))
         }
         Resolution::Failed(cause) => Server::Unresolved(cause),

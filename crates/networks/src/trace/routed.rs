@@ -21,7 +21,7 @@ pub(crate) struct RoutedAddress<'a> {
     /// The host's end of the container's veth pair.
     pub(crate) veth: &'a Link,
     /// The link of the host that has the gateway's address.
-    pub(crate) device: &'a Link,
+    pub(crate) gateway_link: &'a Link,
     pub(crate) has_default_route: bool,
 }
 
@@ -33,12 +33,13 @@ pub(crate) fn routed_addresses<'a>(host: &'a Namespace, attachment: &Attachment)
     let Some(veth) = find_veth(host, attachment) else { return Vec::new() };
 
     let routed = result.ips.iter().filter_map(|ip| {
-        let holders = host.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
-        let device =
-            holders.filter_map(|(index, _)| host.links.get(index)).find(|link| is_on_same_segment(host, link, veth))?;
+        let gateway_addresses = host.addresses.iter().filter(|(_, address)| Some(address.addr()) == ip.gateway);
+        let gateway_link = gateway_addresses
+            .filter_map(|(index, _)| host.links.get(index))
+            .find(|link| is_on_same_segment(host, link, veth))?;
         let family = Family::of(ip.address.addr());
         let has_default_route = result.routes.iter().any(|route| is_default_route(route, family));
-        Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, veth, device, has_default_route })
+        Some(RoutedAddress { address: ip.address, gateway: ip.gateway?, veth, gateway_link, has_default_route })
     });
     routed.collect()
 }

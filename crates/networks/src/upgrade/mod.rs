@@ -26,16 +26,16 @@ use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
 use system::{programs, text};
 
-use crate::default_drop::{self, DefaultDropChain, default_drop_chains, left_to_ufw, list, ufw_commands};
+use crate::default_drop::{self, DefaultDropChain, default_drop_chains, format_ports, ports_left_to_ufw, ufw_commands};
 use crate::ingress::has_ingress;
 use crate::properties::forwarding_device;
 use crate::repair::repair;
 use crate::store;
-use crate::trace::probes::{self, Ports};
-use ufw_rules::{AllowRule, Subnet};
+use crate::trace::probes::{self, ProbedPorts};
+use ufw_rules::{AllowRule, ContainerSubnet};
 
 /// The prefixes of the cnm versions that open published ports by default even if ufw is active.
-const EARLIER_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
+const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 /// The firewall's state at the start of `cnm upgrade`, and the upgrade's decision on `acceptPublishedPorts`. Both are
 /// kept to tell the user afterwards which published ports the upgrade has opened or closed.
@@ -59,7 +59,7 @@ enum Decision {
     UfwInactive,
     /// A ufw rule admits only certain clients, but the host already has `"acceptPublishedPorts": true`, which admits
     /// all clients.
-    Contradiction,
+    SettingOverridesAllowList,
     /// The upgrade has written `"acceptPublishedPorts": true` to the host's settings, so published ports stay open.
     KeepOpen,
     /// One of ufw's `rules` admits only certain clients to containers. To preserve that restriction,
@@ -78,14 +78,14 @@ impl FirewallUpgrade {
     /// If rules cannot be read, or a file cannot be written. The call can then be repeated.
     pub fn begin(runtime: &Runtime, previous_version: Option<&str>) -> Result<Self, Error> {
         let mut upgrade = Self { chains_before: default_drop_chains()?, decision: Decision::NotNeeded };
-        let is_earlier = |version: &str| EARLIER_VERSIONS.iter().any(|earlier| version.starts_with(earlier));
-        let is_from_earlier = previous_version.is_some_and(is_earlier) || is_settings_upgrade_pending();
-        if !is_from_earlier {
+        let is_before_0_4 = |version: &str| VERSIONS_BEFORE_0_4.iter().any(|earlier| version.starts_with(earlier));
+        let is_from_before_0_4 = previous_version.is_some_and(is_before_0_4) || is_settings_upgrade_pending();
+        if !is_from_before_0_4 {
             return Ok(upgrade);
         }
 
         if upgrade.chains_before.iter().any(|chain| chain.has_ufw) {
-            upgrade.decision = decide(runtime)?;
+            upgrade.decision = migrate_setting(runtime)?;
         } else if programs::find("ufw", "ufw").is_ok() {
             upgrade.decision = Decision::UfwInactive;
         }
@@ -105,7 +105,7 @@ impl FirewallUpgrade {
             Decision::UfwInactive => {
                 text += "once ufw is enabled and denies routed packets, each published port needs `ufw route allow`\n";
             }
-            Decision::Contradiction => {
+            Decision::SettingOverridesAllowList => {
                 text += &format!(
                     "\"{ACCEPT_PUBLISHED_PORTS}\": true in {FILE} overrides ufw's allow-list; remove that key\n"
                 );
@@ -118,7 +118,7 @@ impl FirewallUpgrade {
                 );
             }
             Decision::LeaveToUfw { rules, networks } => {
-                text += &describe_allow_list(rules, networks, left_to_ufw(&chains));
+                text += &describe_allow_list(rules, networks, ports_left_to_ufw(&chains));
                 // Leave ufw's chain out of the general report below. That report advises `ufw route allow to any`,
                 // which would also open the ports that the administrator has limited to certain clients.
                 chains.retain(|chain| !chain.has_ufw);
@@ -130,11 +130,14 @@ impl FirewallUpgrade {
             let name = &chain.chain;
             let closed = common_ports(&before.open, &chain.closed);
             if !closed.is_empty() {
-                text += &format!("the upgrade has closed these published ports in {name}: {}\n", list(&closed));
+                text += &format!("the upgrade has closed these published ports in {name}: {}\n", format_ports(&closed));
             }
             let opened = common_ports(&before.closed, &chain.open);
             if !opened.is_empty() {
-                text += &format!("the upgrade has added rules that open these ports in {name}: {}\n", list(&opened));
+                text += &format!(
+                    "the upgrade has added rules that open these ports in {name}: {}\n",
+                    format_ports(&opened)
+                );
             }
         }
         text + &default_drop::describe(&chains)
@@ -148,7 +151,7 @@ fn common_ports(first: &[Redirection], second: &[Redirection]) -> Vec<Redirectio
 
 /// Decides whether a host with active ufw gets `"acceptPublishedPorts": true`, and writes the setting if so. The host
 /// does not get it if a ufw rule admits only certain clients to containers (an allow-list).
-fn decide(runtime: &Runtime) -> Result<Decision, Error> {
+fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
     let rules = ufw_rules::read()?;
     let networks = all_networks(runtime)?;
     let mut subnets = subnets_of(&networks);
@@ -156,11 +159,11 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
     for rule in &rules {
         // A ufw rule may name a container subnet that cnm does not know. For example, cnm does not know Nomad's subnet
         // while no Nomad container runs.
-        subnets.extend(rule.possible_subnet(&mut host)?);
+        subnets.extend(rule.possible_container_subnet(&mut host)?);
     }
     let has_allow_list = subnets.iter().any(|subnet| rules.iter().any(|rule| rule.is_allow_list_for(subnet)));
     match FirewallSettings::read()?.accepts_published {
-        Some(true) if has_allow_list => return Ok(Decision::Contradiction),
+        Some(true) if has_allow_list => return Ok(Decision::SettingOverridesAllowList),
         None if has_allow_list => {
             // Repair the networks with their own `"acceptPublishedPorts": true` first, so that the upgrade does not
             // open a restricted port to everyone.
@@ -168,7 +171,7 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
             // For each port that ufw restricts to certain clients, cnm 0.3.0 has written a RETURN rule that skips cnm's
             // accept rules. A later upgrade step keeps these RETURN rules only if it finds the network's setting in the
             // ruleset. The repair records the setting, by appending `//published` to a chain's name.
-            for network in networks.iter().filter(|network| opens_ports(network)) {
+            for network in networks.iter().filter(|network| accepts_published_ports(network)) {
                 repair(runtime, Some(&network.name), RepairMode::Differences)?;
             }
             return Ok(Decision::LeaveToUfw { rules, networks });
@@ -189,7 +192,7 @@ fn decide(runtime: &Runtime) -> Result<Decision, Error> {
 fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut ports: Vec<Redirection>) -> String {
     let subnets = subnets_of(networks);
     // A port needs no advice if a ufw rule already admits some or all clients to it.
-    ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.decides_about(port, subnet))));
+    ports.retain(|port| !subnets.iter().any(|subnet| rules.iter().any(|rule| rule.admits_clients_to(port, subnet))));
 
     let mut text = String::from(
         "ufw has an allow-list: it admits only some clients to containers. To respect that list, cnm leaves all \
@@ -197,17 +200,17 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
          needs a rule like `ufw route allow to any port CONTAINER_PORT proto tcp`\n",
     );
     if !ports.is_empty() {
-        text += &format!("these ports are closed now: {}. To open them:\n", list(&ports));
+        text += &format!("these ports are closed now: {}. To open them:\n", format_ports(&ports));
     }
     // If ufw restricts a port number to certain clients, advise a rule with the container's address. A rule like
     // `allow to any port 80` would lift the restriction for other containers, too.
-    // A ufw command cannot express SCTP or an unknown container port (`target.1` is 0), so skip such ports.
+    // A ufw command cannot express SCTP or an unknown container port, so skip such ports.
     let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
-            && port.target.1 != 0
+            && port.target.1 != default_drop::UNKNOWN_PORT
             && rules
                 .iter()
-                .any(|rule| rule.has_port_of(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
+                .any(|rule| rule.matches_port(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
     for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., needs_address) {
         // If the port's container runs on another host, ufw does not see the container's address. It sees a placeholder
@@ -229,7 +232,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
             network.name
         );
     }
-    for network in networks.iter().filter(|network| opens_ports(network)) {
+    for network in networks.iter().filter(|network| accepts_published_ports(network)) {
         text += &format!(
             "network {} has \"{ACCEPT_PUBLISHED_PORTS}\": true, which overrides the allow-list once its containers are \
              restarted or the firewall is reloaded; remove that key\n",
@@ -239,7 +242,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     text
 }
 
-fn opens_ports(network: &NetworkConfig) -> bool {
+fn accepts_published_ports(network: &NetworkConfig) -> bool {
     accept_published_ports_of(network) == Some(Json::Bool(true))
 }
 
@@ -255,10 +258,13 @@ fn is_unprotected(network: &NetworkConfig) -> bool {
 /// # Errors
 /// If the networks or the saved results cannot be read.
 pub fn find_cut_off_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
-    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, Ports::None).cut_off;
+    let mut cut_off = probes::run(&all_networks(runtime)?, &runtime.attachments()?, ProbedPorts::None).cut_off;
     // Report a network only once if both address families are cut off.
     cut_off.dedup_by(|ipv6, ipv4| ipv6.network == ipv4.network);
-    Ok(cut_off.iter().map(|one| format!("the containers of {} are cut off: {}", one.network, one.error)).collect())
+    Ok(cut_off
+        .iter()
+        .map(|cut_off| format!("the containers of {} are cut off: {}", cut_off.network, cut_off.error))
+        .collect())
 }
 
 /// Returns the networks that have a configuration file, and the networks that are known only from their containers'
@@ -270,7 +276,7 @@ fn all_networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
 }
 
 /// The subnets to which the host forwards the packets of published ports.
-fn subnets_of(networks: &[NetworkConfig]) -> Vec<Subnet> {
+fn subnets_of(networks: &[NetworkConfig]) -> Vec<ContainerSubnet> {
     let mut subnets = Vec::new();
     for network in networks {
         let device = forwarding_device(network).unwrap_or_default();
@@ -278,7 +284,7 @@ fn subnets_of(networks: &[NetworkConfig]) -> Vec<Subnet> {
         if has_ingress(network) {
             addresses.push(ingress_addresses(Family::V4));
         }
-        subnets.extend(addresses.into_iter().map(|addresses| Subnet { device: device.clone(), addresses }));
+        subnets.extend(addresses.into_iter().map(|addresses| ContainerSubnet { device: device.clone(), addresses }));
     }
     subnets
 }

@@ -27,7 +27,7 @@ pub(super) struct AllowRule {
 
 /// A subnet of containers.
 #[derive(Debug)]
-pub(super) struct Subnet {
+pub(super) struct ContainerSubnet {
     /// The host's interface that leads to the subnet.
     pub(super) device: String,
     pub(super) addresses: IpNet,
@@ -65,21 +65,24 @@ impl AllowRule {
 
     /// Whether the rule is an allow-list for the subnet: it lets only certain outside clients reach a destination that
     /// may be in the subnet.
-    pub(super) fn is_allow_list_for(&self, subnet: &Subnet) -> bool {
+    pub(super) fn is_allow_list_for(&self, subnet: &ContainerSubnet) -> bool {
         let is_from_subnet = self.source.is_some_and(|source| subnet.addresses.contains(&source))
             || self.in_interface.as_ref() == Some(&subnet.device);
         let names_destination = self.destination.is_some() || self.out_interface.is_some() || !self.ports.is_empty();
         // A rule that names only a source is ambiguous. Assume that a single address is a client that may reach the
         // containers. Assume that a whole subnet, like a VPN's, is listed only to allow its outbound traffic.
         let is_one_client = self.source.is_some_and(|source| source.prefix_len() == source.max_prefix_len());
-        self.names_clients() && !is_from_subnet && self.leads_to(subnet) && (names_destination || is_one_client)
+        self.restricts_clients()
+            && !is_from_subnet
+            && self.matches_destination(subnet)
+            && (names_destination || is_one_client)
     }
 
     /// Returns the rule's destination if it could be a subnet of containers. This finds networks that cnm does not
     /// know, like Nomad's network while its containers are stopped.
     ///
     /// Returns `None` if the destination is on an existing interface that cnm did not create.
-    pub(super) fn possible_subnet(&self, host: &mut dyn Kernel) -> Result<Option<Subnet>, Error> {
+    pub(super) fn possible_container_subnet(&self, host: &mut dyn Kernel) -> Result<Option<ContainerSubnet>, Error> {
         let link = match (&self.out_interface, self.destination) {
             (Some(name), _) => host.link(Netns::Host, &LinkName::Name(name.clone()))?,
             (None, Some(destination)) => match host.route_to(Netns::Host, destination.addr())? {
@@ -94,35 +97,35 @@ impl AllowRule {
         }
         // A rule without a destination matches every subnet, so any address can serve as a placeholder.
         let addresses = self.destination.unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
-        Ok(Some(Subnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
+        Ok(Some(ContainerSubnet { device: self.out_interface.clone().unwrap_or_default(), addresses }))
     }
 
     /// Whether this ufw rule lets some or all outside clients reach a published `port` of a container in `subnet`.
     ///
     /// ufw filters after DNAT, so the rule is compared with the container's address and port (`port.target`).
-    pub(super) fn decides_about(&self, port: &Redirection, subnet: &Subnet) -> bool {
+    pub(super) fn admits_clients_to(&self, port: &Redirection, subnet: &ContainerSubnet) -> bool {
         let (address, _) = port.target;
         subnet.addresses.contains(&address)
-            && self.leads_to(subnet)
-            && (!self.names_clients() || self.is_allow_list_for(subnet))
+            && self.matches_destination(subnet)
+            && (!self.restricts_clients() || self.is_allow_list_for(subnet))
             && self.destination.is_none_or(|destination| destination.contains(&address))
-            && self.has_port_of(port)
+            && self.matches_port(port)
     }
 
     /// Whether the rule matches a published port's protocol and container port.
-    pub(super) fn has_port_of(&self, port: &Redirection) -> bool {
+    pub(super) fn matches_port(&self, port: &Redirection) -> bool {
         let (_, number) = port.target;
         self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
             && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
     }
 
     /// Whether the rule is limited to certain clients, by source address or input interface.
-    fn names_clients(&self) -> bool {
+    fn restricts_clients(&self) -> bool {
         self.source.is_some() || self.in_interface.is_some()
     }
 
     /// Whether the rule's destination and output interface can match packets to the subnet.
-    fn leads_to(&self, Subnet { device, addresses }: &Subnet) -> bool {
+    fn matches_destination(&self, ContainerSubnet { device, addresses }: &ContainerSubnet) -> bool {
         self.destination.is_none_or(|destination| addresses.contains(&destination) || destination.contains(addresses))
             && self.out_interface.as_ref().is_none_or(|interface| interface == device)
     }
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn only_rules_for_some_clients_of_the_subnet_are_allow_lists() {
-        let subnet = Subnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
+        let subnet = ContainerSubnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
         let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2].into(), 80) };
         for (line, is_allow_list, decides_about_web) in [
             ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
@@ -162,7 +165,7 @@ mod tests {
         ] {
             let rule = AllowRule::parse(line);
             assert_eq!(rule.as_ref().is_some_and(|rule| rule.is_allow_list_for(&subnet)), is_allow_list, "{line}");
-            assert_eq!(rule.is_some_and(|rule| rule.decides_about(&web, &subnet)), decides_about_web, "{line}");
+            assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), decides_about_web, "{line}");
         }
     }
 }

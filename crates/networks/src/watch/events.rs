@@ -23,8 +23,10 @@ const OWN_PROGRAMS: [&str; 10] =
 pub(super) enum Event {
     Host(HostChange),
     Firewall(FirewallChange),
-    /// Firewall rules were deleted inside a sandbox. `None` if the kernel has dropped such notifications.
-    Sandbox(Option<SandboxChange>),
+    /// Firewall rules were deleted inside a sandbox.
+    Sandbox(SandboxChange),
+    /// The kernel has dropped notifications about the sandboxes' firewall rules.
+    SandboxNotificationsLost,
     /// The resolver or the DHCP daemon was killed or did not answer. The string describes this for the log.
     Daemon(String),
     /// podman's network files have changed.
@@ -37,10 +39,10 @@ pub(super) enum Event {
 
 /// Which containers `cnm repair --watch` checks in one round (one pass of checks and repairs).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) enum Extent {
+pub(super) enum CheckScope {
     /// Only the containers whose links or sandboxes have changed, or whose repair has failed.
     #[default]
-    None,
+    OnlyAffected,
     /// One container of each network. If that container is damaged, all containers of its network.
     Sample,
     All,
@@ -49,8 +51,8 @@ pub(super) enum Extent {
 /// A summary of the events since `cnm repair --watch` last checked containers. It determines which containers are
 /// checked next.
 #[derive(Debug, Default)]
-pub(super) struct Suspicion {
-    pub(super) extent: Extent,
+pub(super) struct EventSummary {
+    pub(super) scope: CheckScope,
     /// Links of the host that were deleted, went down, left their bridge or lost an address.
     pub(super) links: Vec<Link>,
     /// The ids of the network namespaces in which cnm's firewall rules were deleted.
@@ -66,10 +68,10 @@ pub(super) struct Suspicion {
     pub(super) causes: BTreeSet<String>,
 }
 
-impl Suspicion {
+impl EventSummary {
     /// Whether a container's networking may be broken.
     pub(super) fn has_damage(&self) -> bool {
-        self.extent != Extent::None || !self.links.is_empty() || !self.sandboxes.is_empty()
+        self.scope != CheckScope::OnlyAffected || !self.links.is_empty() || !self.sandboxes.is_empty()
     }
 
     /// Describes the recorded events for the log, like `after nft changed the firewall`. Returns `None` if no cause was
@@ -84,7 +86,7 @@ impl Suspicion {
     ///
     /// If events with the same label keep turning out to be harmless, the watcher reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
-        let (extent, cause) = match event {
+        let (scope, cause) = match event {
             // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
             // a veth is recognised by its link group, which cnm sets to a value other than 0.
             Event::Host(HostChange::LinkDeleted(link)) if link.kind == LinkKind::Veth && link.group != 0 => {
@@ -109,19 +111,19 @@ impl Suspicion {
                 self.has_new_results = true;
                 return Some("saved results".into());
             }
-            Event::Host(HostChange::RuleDeleted) => (Extent::Sample, "a routing rule was deleted".into()),
-            Event::Host(HostChange::ForwardingDisabled) => (Extent::Sample, "forwarding was switched off".into()),
+            Event::Host(HostChange::RuleDeleted) => (CheckScope::Sample, "a routing rule was deleted".into()),
+            Event::Host(HostChange::ForwardingDisabled) => (CheckScope::Sample, "forwarding was switched off".into()),
             // `Unknown` means that the kernel has dropped notifications.
-            Event::Host(HostChange::Unknown) => (Extent::All, "many links changed".into()),
-            Event::FirewallSettings => (Extent::All, "the firewall settings changed".into()),
-            Event::Daemon(cause) => (Extent::All, cause),
-            Event::Sandbox(None) => (Extent::All, "containers changed many firewall rules".into()),
-            Event::Sandbox(Some(SandboxChange { netns_id, sender })) => {
+            Event::Host(HostChange::Unknown) => (CheckScope::All, "many links changed".into()),
+            Event::FirewallSettings => (CheckScope::All, "the firewall settings changed".into()),
+            Event::Daemon(cause) => (CheckScope::All, cause),
+            Event::SandboxNotificationsLost => (CheckScope::All, "containers changed many firewall rules".into()),
+            Event::Sandbox(SandboxChange { netns_id, sender }) => {
                 if is_cnm_program(&sender) {
                     return None;
                 }
                 self.sandboxes.insert(netns_id);
-                (Extent::None, "a container deleted firewall rules".into())
+                (CheckScope::OnlyAffected, "a container deleted firewall rules".into())
             }
             Event::Firewall(FirewallChange { damage, sender }) => {
                 let program = sender.unwrap_or_else(|| "an unknown program".into());
@@ -130,17 +132,17 @@ impl Suspicion {
                 }
                 self.has_firewall_changed = true;
                 match damage {
-                    FirewallDamage::Possible => (Extent::Sample, format!("{program} changed the firewall")),
-                    FirewallDamage::RulesDeleted => (Extent::All, format!("{program} deleted firewall rules")),
+                    FirewallDamage::Possible => (CheckScope::Sample, format!("{program} changed the firewall")),
+                    FirewallDamage::RulesDeleted => (CheckScope::All, format!("{program} deleted firewall rules")),
                     // The administrator may have added rules to cnm's table. A repair recreates only cnm's rules.
                     FirewallDamage::TableDeleted => (
-                        Extent::All,
+                        CheckScope::All,
                         format!("{program} deleted the table cnm (rules of the administrator are not restored)"),
                     ),
                 }
             }
         };
-        self.extent = self.extent.max(extent);
+        self.scope = self.scope.max(scope);
         self.causes.insert(cause.clone());
         Some(cause)
     }
@@ -218,7 +220,12 @@ impl Monitors {
             events.extend(monitor.read()?.into_iter().map(Event::Firewall));
         }
         if let Some(monitor) = sandboxes {
-            events.extend(monitor.read()?.into_iter().map(Event::Sandbox));
+            events.extend(
+                monitor
+                    .read()?
+                    .into_iter()
+                    .map(|change| change.map_or(Event::SandboxNotificationsLost, Event::Sandbox)),
+            );
         }
         Ok(events)
     }

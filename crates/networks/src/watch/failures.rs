@@ -15,7 +15,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The object whose repair can fail and be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Subject {
+pub(super) enum RepairTarget {
     /// One container's attachment to a network.
     Endpoint(Owner),
     /// An overlay whose links and rules this host needs even without a local container, as with `ingress`.
@@ -33,16 +33,16 @@ struct Failure {
 
 /// The failed repairs that are waiting for a retry.
 #[derive(Default)]
-pub(super) struct Failures(HashMap<Subject, Failure>);
+pub(super) struct Failures(HashMap<RepairTarget, Failure>);
 
 impl Failures {
     /// Records a failed repair, and schedules its retry.
     ///
     /// Logs `message` together with `causes`, the events that led to the repair. An unchanged message is repeated only
     /// after [`REMINDER_INTERVAL`], and an empty message is never logged.
-    pub(super) fn add(&mut self, subject: Subject, message: String, causes: Option<String>) {
+    pub(super) fn add(&mut self, target: RepairTarget, message: String, causes: Option<String>) {
         let now = Instant::now();
-        let previous = self.0.remove(&subject);
+        let previous = self.0.remove(&target);
         let pause = previous.as_ref().map_or(FIRST_PAUSE, |failure| LONGEST_PAUSE.min(failure.pause * 2));
         let logged = match previous.map(|failure| failure.logged) {
             Some((text, time)) if text == message && now < time + REMINDER_INTERVAL => (text, time),
@@ -52,21 +52,21 @@ impl Failures {
                 (message, now)
             }
         };
-        self.0.insert(subject, Failure { pause, retry_at: now + pause, logged });
+        self.0.insert(target, Failure { pause, retry_at: now + pause, logged });
     }
 
-    pub(super) fn contains(&self, subject: &Subject) -> bool {
-        self.0.contains_key(subject)
+    pub(super) fn contains(&self, target: &RepairTarget) -> bool {
+        self.0.contains_key(target)
     }
 
     /// Forgets the failed repair of a container or network. Returns whether a failure was recorded.
-    pub(super) fn remove(&mut self, subject: &Subject) -> bool {
-        self.0.remove(subject).is_some()
+    pub(super) fn remove(&mut self, target: &RepairTarget) -> bool {
+        self.0.remove(target).is_some()
     }
 
     /// Forgets the failed repairs of containers and networks that do not exist any more.
-    pub(super) fn retain(&mut self, exists: impl Fn(&Subject) -> bool) {
-        self.0.retain(|subject, _| exists(subject));
+    pub(super) fn retain(&mut self, exists: impl Fn(&RepairTarget) -> bool) {
+        self.0.retain(|target, _| exists(target));
     }
 
     /// Resets the back-off of all failed repairs. Call it when a link has come up, or has got an address or a default
@@ -82,9 +82,9 @@ impl Failures {
         }
     }
 
-    /// Whether the subject's repair has failed, and the time for its retry has come.
-    pub(super) fn is_due(&self, subject: &Subject) -> bool {
-        self.0.get(subject).is_some_and(|failure| failure.retry_at <= Instant::now())
+    /// Whether the target's repair has failed, and the time for its retry has come.
+    pub(super) fn is_due(&self, target: &RepairTarget) -> bool {
+        self.0.get(target).is_some_and(|failure| failure.retry_at <= Instant::now())
     }
 
     /// The time of the next retry.

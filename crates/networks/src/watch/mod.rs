@@ -21,7 +21,7 @@ use system::daemon::{UPGRADE_INTERVAL, watch_binary};
 use system::{lock, log};
 
 use crate::repair::host;
-use events::{Event, Monitors, Suspicion};
+use events::{Event, EventSummary, Monitors};
 use failures::Failures;
 use round::{KnownAttachments, Round};
 use schedule::{RoundOutcome, SAMPLE_INTERVAL, Schedule};
@@ -87,7 +87,7 @@ struct Watcher<'a> {
     network: Option<&'a str>,
     schedule: Schedule,
     /// What the events since the last check may have broken.
-    suspicion: Suspicion,
+    summary: EventSummary,
     failures: Failures,
     known_attachments: KnownAttachments,
     /// The start time of the last round whose events suggested that rules or links were damaged.
@@ -104,7 +104,7 @@ impl<'a> Watcher<'a> {
             runtime,
             network,
             schedule: Schedule::new(Instant::now()),
-            suspicion: Suspicion::default(),
+            summary: EventSummary::default(),
             failures: Failures::default(),
             known_attachments: KnownAttachments::default(),
             last_damage: None,
@@ -113,7 +113,7 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns when the next pass of checks and repairs is due.
+    /// Returns the time at which the next pass of checks and repairs is due.
     fn next_round(&self) -> Instant {
         self.schedule.next_round(self.failures.next_retry())
     }
@@ -125,7 +125,7 @@ impl<'a> Watcher<'a> {
             if matches!(event, Event::SavedResults) && !self.checks_new_results {
                 continue;
             }
-            if let Some(kind) = self.suspicion.add(event) {
+            if let Some(kind) = self.summary.add(event) {
                 self.schedule.note_event(kind, Instant::now());
             }
         }
@@ -133,24 +133,24 @@ impl<'a> Watcher<'a> {
 
     /// Handles the recorded events, and the periodic checks and retries that are due.
     fn run_round(&mut self, start: Instant) {
-        let suspicion = self.take_suspicion(start);
+        let summary = self.take_summary(start);
         // A link has come up, or has got an address or a default route. Failed repairs may succeed this time.
-        if suspicion.has_link_improved {
+        if summary.has_link_improved {
             self.failures.retry_soon();
         }
         // cnm enables IPv6 forwarding, which makes a new uplink ignore router advertisements. Correct that only if all
         // networks are watched, because uplinks belong to the whole host.
-        if self.network.is_none() && (suspicion.has_link_improved || self.is_first_round) {
+        if self.network.is_none() && (summary.has_link_improved || self.is_first_round) {
             accept_router_advertisements();
         }
 
         let is_retry_due = self.failures.next_retry().is_some_and(|time| time <= Instant::now());
-        let needs_check = suspicion.has_damage() || suspicion.has_podman_changed || suspicion.has_new_results;
+        let needs_check = summary.has_damage() || summary.has_podman_changed || summary.has_new_results;
         if !needs_check && !is_retry_due {
             self.schedule.end_round(start, start, RoundOutcome::Skipped);
             return;
         }
-        self.check_and_repair(suspicion, start);
+        self.check_and_repair(summary, start);
 
         // Log "is watching" only after the initial check of all containers. The message then separates the repairs of
         // old damage from the repairs of damage that the watcher has seen happen.
@@ -161,27 +161,27 @@ impl<'a> Watcher<'a> {
     }
 
     /// Returns what a round must check: what the recorded events may have broken, plus the periodic check if it is due.
-    fn take_suspicion(&mut self, start: Instant) -> Suspicion {
-        let mut suspicion = std::mem::take(&mut self.suspicion);
-        if suspicion.has_damage() {
+    fn take_summary(&mut self, start: Instant) -> EventSummary {
+        let mut summary = std::mem::take(&mut self.summary);
+        if summary.has_damage() {
             self.last_damage = Some(start);
         }
         let periodic_check = self.schedule.begin_round(start);
-        suspicion.extent = suspicion.extent.max(periodic_check);
+        summary.scope = summary.scope.max(periodic_check);
         // Another program may have changed the firewall before the watcher started.
-        suspicion.has_firewall_changed |= self.is_first_round;
-        suspicion
+        summary.has_firewall_changed |= self.is_first_round;
+        summary
     }
 
-    /// Checks and repairs the containers that may be broken according to `suspicion`, and schedules the next check.
-    fn check_and_repair(&mut self, mut suspicion: Suspicion, start: Instant) {
+    /// Checks and repairs the containers that may be broken according to `summary`, and schedules the next check.
+    fn check_and_repair(&mut self, mut summary: EventSummary, start: Instant) {
         // If rules or links were deleted recently, also check newly connected containers: their ADD may have been
         // running during the deletion. Look for their saved CNI results at once, because the thread that polls these
         // files may report them late.
-        suspicion.has_new_results = self.checks_new_results;
+        summary.has_new_results = self.checks_new_results;
         // `batched` reuses one process for the calls of each cnm plugin, which is faster for many containers.
         let round =
-            Round { runtime: self.runtime.batched(), network: self.network, suspicion, failures: &mut self.failures };
+            Round { runtime: self.runtime.batched(), network: self.network, summary, failures: &mut self.failures };
         match round.run(&mut self.known_attachments) {
             Ok(outcome) => self.schedule.end_round(start, Instant::now(), outcome),
             Err(error) => {

@@ -14,7 +14,7 @@ use libcni::runtime::Runtime;
 use system::daemon::UPGRADE_INTERVAL;
 
 use super::events::Event;
-use crate::daemon_socket::{Probe, on_demand_daemons};
+use crate::daemon_socket::{DaemonHealth, on_demand_daemons};
 use crate::store::podman::file_versions;
 
 /// Starts the polling thread, and returns the receiver of its events. Polling has its own thread, so that it can kill a
@@ -55,11 +55,10 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
 
         for (daemon, reported_socket_time) in &mut daemons {
             let socket_time = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
-            // `probe` pings the daemon, and kills a daemon that does not answer in time.
-            let symptom = match daemon.probe() {
-                Probe::Fine => continue,
-                Probe::Killed => "was killed",
-                Probe::Hung => "did not answer",
+            let symptom = match daemon.ping_and_kill_if_hung() {
+                DaemonHealth::Fine => continue,
+                DaemonHealth::Killed => "was killed",
+                DaemonHealth::Hung => "did not answer",
             };
             // Report each daemon process only once. A new process creates a new socket file, so the file's modification
             // time identifies the process.

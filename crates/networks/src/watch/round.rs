@@ -17,15 +17,15 @@ use model::Owner;
 use netfilter::HostFirewall;
 use system::log;
 
-use super::events::{Extent, Suspicion, is_link_of_network, needs_link};
-use super::failures::{Failures, Subject};
-use super::foreign_rules::is_foreign;
+use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
+use super::failures::{Failures, RepairTarget};
+use super::foreign_rules::may_other_plugin_delete;
 use super::schedule::RoundOutcome;
 use crate::ingress;
 use crate::repair::{Outcome, follow_podman, host, repair_attachments};
 
 /// The maximum number of network names in one log line.
-const NAMES_IN_LOG: usize = 5;
+const MAX_NAMES_IN_LOG: usize = 5;
 
 /// The attachments that the previous round saw, each with the time at which its CNI result was saved. The next round
 /// uses them to recognise new and reconnected containers.
@@ -36,9 +36,9 @@ pub(super) struct Round<'a> {
     pub(super) runtime: Runtime,
     /// The name of the watched network, or `None` to watch all networks.
     pub(super) network: Option<&'a str>,
-    /// What the events since the last round may have broken. Its `extent` says whether to check all containers, one
+    /// What the events since the last round may have broken. Its `scope` says whether to check all containers, one
     /// sample per network, or only the containers that an event concerns.
-    pub(super) suspicion: Suspicion,
+    pub(super) summary: EventSummary,
     pub(super) failures: &'a mut Failures,
 }
 
@@ -58,7 +58,7 @@ impl Round<'_> {
         self.repair_host();
         let (mut selected, mut unchecked) = self.select_attachments(known_attachments)?;
         let samples =
-            if self.suspicion.extent == Extent::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
+            if self.summary.scope == CheckScope::Sample { self.choose_samples(&unchecked) } else { HashSet::new() };
         selected.extend(unchecked.extract_if(.., |attachment| samples.contains(&attachment.owner())));
         let (mut repaired, damaged_networks) = self.repair(&selected);
 
@@ -78,14 +78,15 @@ impl Round<'_> {
     /// Upgrades cnm's firewall tables and deletes stale rules, after another program has changed the firewall. Does
     /// nothing if only one network is watched.
     fn repair_host(&self) {
-        if self.network.is_some() || !self.suspicion.has_firewall_changed {
+        if self.network.is_some() || !self.summary.has_firewall_changed {
             return;
         }
         // Upgrade cnm's tables first: `nft -f` may have restored the tables of an earlier cnm version, and CHECK does
         // not report their old layout as damage.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
-        // Keep the stale rules that another project's plugin may be responsible for deleting (`is_foreign`).
-        match upgraded.and_then(|()| host::delete_stale_rules(&|rule_owner| !is_foreign(&self.runtime, rule_owner))) {
+        match upgraded
+            .and_then(|()| host::delete_stale_rules(&|rule_owner| !may_other_plugin_delete(&self.runtime, rule_owner)))
+        {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
             Err(error) => log::error(format!(
                 "cannot delete stale firewall rules: {}; run `cnm repair` to retry",
@@ -108,11 +109,11 @@ impl Round<'_> {
     ) -> Result<(Vec<Attachment>, Vec<Attachment>), Error> {
         let mut selected = Vec::new();
         let mut unchecked = Vec::new();
-        let mut subjects = HashSet::new();
+        let mut existing_targets = HashSet::new();
         let attachments = self.runtime.attachments()?;
         let locator = Locator::default();
         let previous_attachments = std::mem::take(known_attachments);
-        let Suspicion { extent, links, sandboxes, has_new_results, .. } = &self.suspicion;
+        let EventSummary { scope, links, sandboxes, has_new_results, .. } = &self.summary;
         for attachment in attachments.into_iter().filter(|attachment| self.is_watched(&attachment.network)) {
             let endpoint = locator.locate(&attachment);
             // Skip containers that another project's plugin has connected. In the states `Marked` and `Moved`, cnm has
@@ -123,18 +124,19 @@ impl Round<'_> {
                 continue;
             }
 
-            let subject = Subject::Endpoint(attachment.owner());
+            let target = RepairTarget::Endpoint(attachment.owner());
             let saved_result = (attachment.owner(), self.runtime.cache.saved_at(&attachment));
-            let is_selected = *extent == Extent::All
-                || self.failures.is_due(&subject)
+            let is_selected = *scope == CheckScope::All
+                || self.failures.is_due(&target)
                 || (*has_new_results && !previous_attachments.contains(&saved_result))
                 || endpoint.netns_id.is_some_and(|id| sandboxes.contains(&id))
                 || links.iter().any(|link| needs_link(&attachment, link));
             known_attachments.insert(saved_result);
-            subjects.insert(subject);
+            existing_targets.insert(target);
             if is_selected { selected.push(attachment) } else { unchecked.push(attachment) }
         }
-        self.failures.retain(|subject| !matches!(subject, Subject::Endpoint(_)) || subjects.contains(subject));
+        self.failures
+            .retain(|target| !matches!(target, RepairTarget::Endpoint(_)) || existing_targets.contains(target));
         Ok((selected, unchecked))
     }
 
@@ -144,7 +146,7 @@ impl Round<'_> {
         let mut candidates = Vec::from_iter(attachments);
         candidates.sort_by_cached_key(|attachment| {
             let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
-            let is_intact = !self.failures.contains(&Subject::Endpoint(attachment.owner()));
+            let is_intact = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
             (is_intact, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
         });
         // The best candidates are sorted last, so they overwrite the earlier entries of the map.
@@ -164,10 +166,10 @@ impl Round<'_> {
         let mut repaired = Vec::new();
         let mut damaged_networks = BTreeSet::new();
         for (attachment, outcome) in attachments.iter().zip(outcomes) {
-            let subject = Subject::Endpoint(attachment.owner());
+            let target = RepairTarget::Endpoint(attachment.owner());
             let network = &attachment.network;
             let name = format!("{} in network {network}", container::describe(attachment));
-            let has_failed_before = self.failures.contains(&subject);
+            let has_failed_before = self.failures.contains(&target);
             match outcome {
                 // `UnknownContainer` means that the interface is missing. The container is probably stopping, and its
                 // runtime will delete the saved result in a moment. So pass an empty message, which is not logged, and
@@ -175,28 +177,28 @@ impl Round<'_> {
                 Outcome::Failed(errors)
                     if !has_failed_before && errors.iter().all(|error| error.code == Code::UnknownContainer) =>
                 {
-                    self.failures.add(subject, String::new(), None);
+                    self.failures.add(target, String::new(), None);
                 }
                 Outcome::Failed(errors) => {
                     let message = format!("cannot repair {name}, trying again: {}", one_line(&errors));
-                    self.failures.add(subject, message, self.suspicion.describe_causes());
+                    self.failures.add(target, message, self.summary.describe_causes());
                     if has_failed_before {
                         continue;
                     }
                 }
                 Outcome::Repaired(differences) => {
-                    self.failures.remove(&subject);
+                    self.failures.remove(&target);
                     if let Some(difference) = differences.into_iter().next() {
                         repaired.push(RepairedAttachment { network: network.clone(), difference });
                     }
                 }
                 Outcome::Intact => {
-                    if self.failures.remove(&subject) {
+                    if self.failures.remove(&target) {
                         log::info(format!("{name} is intact again"));
                     }
                     continue;
                 }
-                Outcome::NotChecked(_) | Outcome::Disconnected => _ = self.failures.remove(&subject),
+                Outcome::NotChecked(_) | Outcome::Disconnected => _ = self.failures.remove(&target),
             }
             damaged_networks.insert(network.clone());
         }
@@ -207,22 +209,22 @@ impl Round<'_> {
     ///
     /// Saves a copy of each new overlay's configuration, which the clean-up needs once podman has removed the overlay.
     fn follow_podman(&mut self) -> Vec<String> {
-        let is_due = self.suspicion.has_podman_changed
-            || self.suspicion.extent != Extent::None
-            || self.failures.is_due(&Subject::PodmanNetworks);
+        let is_due = self.summary.has_podman_changed
+            || self.summary.scope != CheckScope::OnlyAffected
+            || self.failures.is_due(&RepairTarget::PodmanNetworks);
         if self.network.is_some() || !is_due {
             return Vec::new();
         }
 
-        let (new_overlays, errors) = match follow_podman::follow(&self.runtime) {
-            Ok(followed) => (followed.new_overlays, followed.removal_errors),
+        let (new_overlays, errors) = match follow_podman::apply_changes(&self.runtime) {
+            Ok(changes) => (changes.new_overlays, changes.removal_errors),
             Err(error) => (Vec::new(), vec![error]),
         };
         if errors.is_empty() {
-            self.failures.remove(&Subject::PodmanNetworks);
+            self.failures.remove(&RepairTarget::PodmanNetworks);
         } else {
             let message = format!("cannot apply podman's network changes, trying again: {}", one_line(&errors));
-            self.failures.add(Subject::PodmanNetworks, message, None);
+            self.failures.add(RepairTarget::PodmanNetworks, message, None);
         }
         new_overlays
     }
@@ -238,28 +240,28 @@ impl Round<'_> {
     /// - podman has just created it (`new_overlays`).
     fn join_ingress_networks(&mut self, new_overlays: &[String]) -> Result<(), Error> {
         let networks = ingress::networks(&self.runtime)?;
-        self.failures.retain(|subject| match subject {
-            Subject::Ingress { network } => networks.iter().any(|other| other.name == *network),
-            Subject::Endpoint(_) | Subject::PodmanNetworks => true,
+        self.failures.retain(|target| match target {
+            RepairTarget::Ingress { network } => networks.iter().any(|other| other.name == *network),
+            RepairTarget::Endpoint(_) | RepairTarget::PodmanNetworks => true,
         });
 
-        let Suspicion { extent, causes, links, .. } = &self.suspicion;
+        let EventSummary { scope, causes, links, .. } = &self.summary;
         for network in networks {
             let name = &network.name;
-            let subject = Subject::Ingress { network: network.name.clone() };
-            let has_cause = (*extent != Extent::None && !causes.is_empty())
+            let target = RepairTarget::Ingress { network: network.name.clone() };
+            let may_need_join = (*scope != CheckScope::OnlyAffected && !causes.is_empty())
                 || new_overlays.contains(name)
                 || links.iter().any(|link| is_link_of_network(name, &network.bytes, link));
-            if !self.is_watched(name) || !(has_cause || self.failures.is_due(&subject)) {
+            if !self.is_watched(name) || !(may_need_join || self.failures.is_due(&target)) {
                 continue;
             }
 
             match ingress::join(&self.runtime, &network) {
-                Ok(()) if self.failures.remove(&subject) => log::info(format!("network {name} is intact again")),
+                Ok(()) if self.failures.remove(&target) => log::info(format!("network {name} is intact again")),
                 Ok(()) => {}
                 Err(error) => {
                     let message = format!("cannot repair network {name}, trying again: {}", one_line(&[error]));
-                    self.failures.add(subject, message, self.suspicion.describe_causes());
+                    self.failures.add(target, message, self.summary.describe_causes());
                 }
             }
         }
@@ -270,12 +272,12 @@ impl Round<'_> {
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
         let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
-        let mut names = networks.iter().take(NAMES_IN_LOG).copied().collect::<Vec<_>>().join(", ");
-        if networks.len() > NAMES_IN_LOG {
-            names.push_str(&format!(" and {} more networks", networks.len() - NAMES_IN_LOG));
+        let mut names = networks.iter().take(MAX_NAMES_IN_LOG).copied().collect::<Vec<_>>().join(", ");
+        if networks.len() > MAX_NAMES_IN_LOG {
+            names.push_str(&format!(" and {} more networks", networks.len() - MAX_NAMES_IN_LOG));
         }
 
-        let cause = self.suspicion.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
+        let cause = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
         let count = repaired.len();
         let difference = one_line(std::slice::from_ref(&first_repair.difference));
         let connections = if count == 1 { "connection" } else { "connections" };

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::events::Extent;
+use super::events::CheckScope;
 
 /// A round waits until no event has come for this time: programs change the firewall in several steps.
 const QUIET_TIME: Duration = Duration::from_millis(100);
@@ -79,8 +79,8 @@ impl Schedule {
         self.last_event = now;
     }
 
-    /// Returns when the watcher must next check the containers. `retry` is the time of the next retry of a failed
-    /// repair.
+    /// Returns the time at which the watcher must next check the containers. `retry` is the time of the next retry of a
+    /// failed repair.
     pub(super) fn next_round(&self, retry: Option<Instant>) -> Instant {
         let mut next_round = self.next_sample_check.min(self.next_full_check);
         if let Some(retry) = retry {
@@ -96,18 +96,18 @@ impl Schedule {
         next_round.max(self.not_before)
     }
 
-    /// Returns which containers are due for a periodic check, and restarts the timer of that check. `Extent::Sample`
-    /// means one container of each network.
-    pub(super) fn begin_round(&mut self, now: Instant) -> Extent {
+    /// Returns which containers are due for a periodic check, and restarts the timer of that check.
+    /// `CheckScope::Sample` means one container of each network.
+    pub(super) fn begin_round(&mut self, now: Instant) -> CheckScope {
         if now >= self.next_full_check {
             self.next_sample_check = now + SAMPLE_INTERVAL;
             self.next_full_check = now + FULL_INTERVAL;
-            Extent::All
+            CheckScope::All
         } else if now >= self.next_sample_check {
             self.next_sample_check = now + SAMPLE_INTERVAL;
-            Extent::Sample
+            CheckScope::Sample
         } else {
-            Extent::None
+            CheckScope::OnlyAffected
         }
     }
 

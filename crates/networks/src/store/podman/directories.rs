@@ -8,20 +8,20 @@ use libcni::runtime::is_rootless_podman;
 use system::process::is_root;
 
 /// Where podman with root privileges saves its networks.
-const NETWORKS: &str = "/etc/containers/networks";
+const ROOTFUL_DIRECTORY: &str = "/etc/containers/networks";
 
 /// Returns the directories in which podman's networks are searched. Root gets only root's directory, and a process
 /// inside rootless podman gets only the user's directory. Any other process gets both.
 pub(crate) fn networks_directories() -> Vec<PathBuf> {
-    let mut directories = Vec::from_iter(users_directory());
+    let mut directories = Vec::from_iter(rootless_directory());
     if !is_rootless_podman() {
-        directories.push(PathBuf::from(NETWORKS));
+        directories.push(PathBuf::from(ROOTFUL_DIRECTORY));
     }
     directories
 }
 
 /// Where rootless podman saves the user's networks. `None` for root.
-fn users_directory() -> Option<PathBuf> {
+fn rootless_directory() -> Option<PathBuf> {
     let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let data = variable("XDG_DATA_HOME").or_else(|| variable("HOME").map(|home| home.join(".local/share")))?;
     (is_rootless_podman() || !is_root()).then(|| data.join("containers/storage/networks"))
@@ -29,7 +29,7 @@ fn users_directory() -> Option<PathBuf> {
 
 /// Whether a network belongs to the user's rootless podman.
 pub fn is_rootless(network: &NetworkConfig) -> bool {
-    users_directory().is_some_and(|directory| network.file.starts_with(directory))
+    rootless_directory().is_some_and(|directory| network.file.starts_with(directory))
 }
 
 /// Whether this process runs in the right namespaces to manage a network's containers. A rootless network requires

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::new_network::{Conflist, Driver, Families, IpamDriver, NewNetwork, NewSubnet, Route};
 
 /// The metric of routes in podman's own bridge networks.
-const METRIC: u32 = 100;
+const BRIDGE_METRIC: u32 = 100;
 /// The metric of routes in podman's own macvlan networks.
 const MACVLAN_METRIC: u32 = 99;
 
@@ -151,7 +151,7 @@ impl PodmanNetwork {
 /// Returns the route metric that podman's own driver of the same kind uses. The metric decides which default route wins
 /// in a container that is connected to both a podman network and a cnm network.
 fn default_metric(driver: Driver) -> u32 {
-    if driver == Driver::Macvlan { MACVLAN_METRIC } else { METRIC }
+    if driver == Driver::Macvlan { MACVLAN_METRIC } else { BRIDGE_METRIC }
 }
 
 impl Subnet {

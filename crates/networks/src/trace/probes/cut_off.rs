@@ -26,7 +26,7 @@ pub(crate) struct CutOff {
     pub(crate) network: String,
     pub(crate) error: Error,
     /// Whether a forward chain's policy or catch-all rule drops the packets, and not a rule that is aimed at them.
-    pub(crate) is_by_default: bool,
+    pub(crate) is_default_drop: bool,
 }
 
 /// Explains why a test packet from the container address `from` in `subnet` to the outside address `to` was dropped.
@@ -41,20 +41,20 @@ pub(super) fn explain(
     // The trace cannot see the rules of `iptables-legacy`. So if `cause` names no rule, assume iptables' table.
     let iptables = if family.is_v6() { "ip6 filter" } else { "ip filter" };
     let table = cause.rule.as_ref().map_or(iptables, |rule| &rule.table);
-    let is_forbidden =
+    let is_forbidden_table =
         FirewallSettings::read().unwrap_or_default().allows_rules_in(&format!("table {table}")) == Some(false);
-    let is_by_default = is_by_default(cause)?;
+    let is_default_drop = is_default_drop(cause)?;
 
-    let lost = if cause.is_for_reply { "a reply" } else { "a new connection" };
+    let lost_packet = if cause.is_for_reply { "a reply" } else { "a new connection" };
     let mut msg = match cause.rule.as_deref() {
         Some(DroppingRule { chain, .. }) => {
             let (_location, rule) = cause.text.split_once(": ").unwrap_or_default();
             format!(
-                "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost} is dropped \
-                 by {rule}"
+                "chain {chain} of table {table} drops packets between {subnet} and other networks: {lost_packet} is \
+                 dropped by {rule}"
             )
         }
-        None => format!("{lost} is lost between {subnet} and other networks: {}", cause.text),
+        None => format!("{lost_packet} is lost between {subnet} and other networks: {}", cause.text),
     };
     let mut advice = format!("`cnm trace {from} SERVER:PORT` follows a real packet");
     if cause.kind == CauseKind::Firewall {
@@ -65,17 +65,17 @@ pub(super) fn explain(
     }
 
     match cause.rule.as_deref() {
-        _ if !is_by_default => {}
+        _ if !is_default_drop => {}
         // An untouched table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_untouched_table(family)? => {
-            let reason = if is_forbidden { "is in forbiddenTables" } else { "also blocks packets of the host" };
+            let reason = if is_forbidden_table { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
                 "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
                  no accept rules there, because the table {reason}",
                 rule.chain
             );
             advice = bypass_advice(network, rule, subnet);
-            if !is_forbidden && has_accept_rules(network, family) {
+            if !is_forbidden_table && has_accept_rules(network, family) {
                 advice = format!(
                     "unless the table is a VPN kill switch, put {{\"allowedTables\": [\"{table}\"]}} into \
                      {FILE}; or {advice}"
@@ -90,16 +90,16 @@ pub(super) fn explain(
         _ if !has_accept_rules(network, family) => advice = firewall_plugin_advice(network),
         _ => {}
     }
-    if is_by_default && is_forbidden {
+    if is_default_drop && is_forbidden_table {
         advice = format!("remove {table} from forbiddenTables in {FILE}; or {advice}");
     }
 
     let error = Error::new(Code::LimitedConnectivity, msg).with_details(advice);
-    Ok(CutOff { network: network.name.clone(), error, is_by_default })
+    Ok(CutOff { network: network.name.clone(), error, is_default_drop })
 }
 
 /// Whether a test packet was dropped by a forward chain's policy or catch-all rule, and not by a rule with conditions.
-fn is_by_default(cause: &Cause) -> Result<bool, Error> {
+fn is_default_drop(cause: &Cause) -> Result<bool, Error> {
     if !cause.is_in_forward_hook {
         return Ok(false);
     }
@@ -149,7 +149,7 @@ fn firewall_plugin_advice(network: &NetworkConfig) -> String {
 /// itself.
 fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &DroppingRule, subnet: IpNet) -> String {
     let device = forwarding_device(network).unwrap_or_default();
-    let (from, to) = if network.main_plugin().kind() == PluginKind::Ptp {
+    let (outbound_match, inbound_match) = if network.main_plugin().kind() == PluginKind::Ptp {
         let ip = if subnet.addr().is_ipv6() { "ip6" } else { "ip" };
         (format!("iifname \"{device}*\" {ip} saddr {subnet}"), format!("{ip} daddr {subnet}"))
     } else {
@@ -161,9 +161,13 @@ fn bypass_advice(network: &NetworkConfig, DroppingRule { table, chain, .. }: &Dr
     // ports.
     let has_gateway_mode = |subnet: &IpNet| network.driver_conf().gateway_mode(Family::of(subnet.addr())).is_some();
     let rules = if network.ip_subnets().iter().all(has_gateway_mode) {
-        vec![from, to]
+        vec![outbound_match, inbound_match]
     } else {
-        vec![from, format!("{to} ct state established,related"), format!("{to} ct status dnat")]
+        vec![
+            outbound_match,
+            format!("{inbound_match} ct state established,related"),
+            format!("{inbound_match} ct status dnat"),
+        ]
     };
     let commands: Vec<_> = rules.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
     format!("to let the containers bypass that chain until its table is reloaded: nft '{}'", commands.join("; "))

@@ -6,8 +6,8 @@
 
 mod cut_off;
 mod outbound;
+mod outside_addresses;
 mod ports;
-mod stranger;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -23,7 +23,7 @@ use crate::properties::is_internal;
 
 /// Which published ports are probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ports {
+pub(crate) enum ProbedPorts {
     None,
     /// Only the ports that this host's containers publish in the networks that are being checked.
     OfNetworks,
@@ -68,7 +68,7 @@ pub struct ProbedConnection {
 
 /// Sends test packets from the `networks` to the outside, and from outside to the published `ports`. If that is not
 /// possible, the result's `not_probed` says why.
-pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: Ports) -> Probes {
+pub(crate) fn run(networks: &[NetworkConfig], attachments: &[Attachment], ports: ProbedPorts) -> Probes {
     let mut results = Probes::default();
     // Send no test packets in rootless podman's namespace: a user-space proxy carries its connections to the outside.
     if is_rootless_podman() {

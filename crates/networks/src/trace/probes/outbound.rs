@@ -1,6 +1,6 @@
 //! Sends test packets (probes) to find out whether the host forwards a network's connections to the outside.
 //!
-//! A probe has a container's address as its source, and a made-up outside address (a "stranger") as its destination. It
+//! A probe has a container's address as its source, and a made-up outside address as its destination. It
 //! never leaves the host. A network whose probes are all dropped is "cut off".
 
 use std::net::{IpAddr, SocketAddr};
@@ -12,13 +12,13 @@ use libcni::container;
 use model::Family;
 use packet_trace::{Entrance, Protocol, Verdict};
 
-use super::stranger::{INTERNET, find_strangers};
+use super::outside_addresses::{INTERNET, find_outside_addresses};
 use super::{ProbedConnection, Prober, cut_off, inconclusive};
 use crate::properties::forwarding_device;
 use crate::trace::routed::{RoutedAddress, routed_addresses};
 
 /// The destination port of the test packets. A firewall that limits outgoing connections most likely allows HTTPS.
-const PORT: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 /// How many containers are tested at most before their network is reported as unable to reach the outside. One is not
 /// enough, because a firewall rule may block just that container.
 const CONTAINERS_PER_NETWORK: usize = 3;
@@ -54,9 +54,9 @@ impl Prober<'_> {
     fn probe_family(&mut self, network: &NetworkConfig, clients: &[&Client<'_>]) -> Result<(), Error> {
         let Some((_, first_client)) = clients.first() else { return Ok(()) };
         let mut first_dropped = None;
-        for stranger in find_strangers(self.host, Family::of(first_client.gateway)) {
+        for outside_address in find_outside_addresses(self.host, Family::of(first_client.gateway)) {
             for client in clients {
-                let connection = self.probe_container(client, stranger)?;
+                let connection = self.probe_container(client, outside_address)?;
                 if connection.cause.as_ref().is_none_or(|cause| cause.verdict() != Verdict::Dropped) {
                     self.results.outbound.push(connection);
                     return Ok(());
@@ -68,11 +68,11 @@ impl Prober<'_> {
         if let Some(ProbedConnection { from, to, cause: Some(cause), .. }) = &first_dropped {
             let cut_off = cut_off::explain(network, first_client.address.trunc(), cause, *from, *to)?;
             // If the container or the host has no default route, the network may be isolated on purpose. In that case,
-            // report only a drop by a chain's policy or catch-all rule (`is_by_default`). The host has a default route
-            // if the test packet's destination `to` is in `INTERNET`.
-            let is_needed = first_client.has_default_route && INTERNET.contains(&to.ip());
+            // report only a drop by a chain's policy or catch-all rule.
+            let host_has_default_route = INTERNET.contains(&to.ip());
+            let expects_internet = first_client.has_default_route && host_has_default_route;
             // A drop by a Kubernetes NetworkPolicy is intended.
-            if (is_needed || cut_off.is_by_default) && !cause.is_network_policy {
+            if (expects_internet || cut_off.is_default_drop) && !cause.is_network_policy {
                 self.results.cut_off.push(cut_off);
             }
         }
@@ -83,16 +83,16 @@ impl Prober<'_> {
     fn probe_container(
         &mut self,
         (attachment, routed): &Client<'_>,
-        stranger: IpAddr,
+        outside_address: IpAddr,
     ) -> Result<ProbedConnection, Error> {
         let entrance = Entrance {
-            device: routed.device,
-            // If the container's veth is a port of the bridge `device`, the probe enters through that port.
-            port: (routed.veth.master == routed.device.index).then_some(routed.veth),
+            device: routed.gateway_link,
+            // If the container's veth is a port of the gateway's bridge, the probe enters through that port.
+            port: (routed.veth.master == routed.gateway_link.index).then_some(routed.veth),
             sender: container::mac(attachment).and_then(|mac| mac.parse().ok()),
         };
         let source = routed.address.addr();
-        let server = SocketAddr::new(stranger, PORT);
+        let server = SocketAddr::new(outside_address, HTTPS_PORT);
         let cause =
             self.sender()?.probe_outbound(entrance, source, server).unwrap_or_else(|error| Some(inconclusive(error)));
         Ok(ProbedConnection::new(Some(&attachment.network), source, server, Protocol::Tcp, cause))

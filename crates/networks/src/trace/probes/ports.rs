@@ -1,6 +1,6 @@
 //! Tests for `cnm status` whether another machine could reach the published ports.
 //!
-//! Each test packet (a probe) is injected on this host, with a made-up outside address (a "stranger") as its source.
+//! Each test packet (a probe) is injected on this host, with a made-up outside address as its source.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -12,8 +12,8 @@ use model::{Family, ingress_addresses};
 use netfilter::{HostFirewall, Redirection};
 use packet_trace::{Cause, CauseKind, Observation, Protocol};
 
-use super::stranger::{find_lan_stranger, find_strangers};
-use super::{Ports, ProbedConnection, Prober, inconclusive};
+use super::outside_addresses::{find_lan_address, find_outside_addresses};
+use super::{ProbedConnection, ProbedPorts, Prober, inconclusive};
 use crate::default_drop::forwarded_ports;
 use crate::trace::routed::examine_output;
 
@@ -22,8 +22,8 @@ use crate::trace::routed::examine_output;
 const MAX_PORTS: usize = 20;
 
 impl Prober<'_> {
-    pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: Ports) -> Result<(), Error> {
-        if selection == Ports::None {
+    pub(super) fn probe_ports(&mut self, networks: &[NetworkConfig], selection: ProbedPorts) -> Result<(), Error> {
+        if selection == ProbedPorts::None {
             return Ok(());
         }
         let mut network_by_address = HashMap::new();
@@ -34,7 +34,7 @@ impl Prober<'_> {
         let network_of = |port: &Redirection| network_by_address.get(&port.target.0).copied();
 
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
-        ports.retain(|port| selection == Ports::All || network_of(port).is_some());
+        ports.retain(|port| selection == ProbedPorts::All || network_of(port).is_some());
         ports.sort_by_key(|port| (port.port, port.protocol, port.target));
         // Only the first `MAX_PORTS` ports are probed. So begin with one port of each network, then one port of each
         // container. The first port of each gets the key `false`, which sorts before `true`.
@@ -69,24 +69,24 @@ impl Prober<'_> {
             model::Protocol::Udp => Protocol::Udp,
             model::Protocol::Sctp => return Ok(None),
         };
-        let mut strangers = find_strangers(self.host, Family::of(port.target.0));
-        let Some(uplink_address) = strangers.first().and_then(|first| self.host.source_towards(*first)) else {
+        let mut outside_addresses = find_outside_addresses(self.host, Family::of(port.target.0));
+        let Some(uplink_address) = outside_addresses.first().and_then(|first| self.host.source_towards(*first)) else {
             return Ok(None);
         };
         let published = SocketAddr::new(port.host.unwrap_or(uplink_address), port.port);
         // If the port is published at an address that is not the uplink's, the firewall may admit only clients from
         // that address's LAN. So also try a source address from that LAN.
         if self.host.link_with(published.ip()) != self.host.link_with(uplink_address) {
-            strangers.extend(find_lan_stranger(self.host, published.ip()));
+            outside_addresses.extend(find_lan_address(self.host, published.ip()));
         }
 
         let mut first_failure = None;
-        for stranger in strangers {
-            let cause = match self.sender()?.probe_inbound(protocol, stranger, published) {
+        for outside_address in outside_addresses {
+            let cause = match self.sender()?.probe_inbound(protocol, outside_address, published) {
                 Ok(observation) => self.find_cause(port, observation),
                 Err(error) => Some(inconclusive(error)),
             };
-            let connection = ProbedConnection::new(network, stranger, published, protocol, cause);
+            let connection = ProbedConnection::new(network, outside_address, published, protocol, cause);
             if connection.cause.is_none() {
                 return Ok(Some(connection));
             }
@@ -103,7 +103,7 @@ impl Prober<'_> {
         };
         // Accept any container as the receiver. An overlay with `ingress` load-balances a published port, so the test
         // packet may go to a container other than `port.target`, even on another host.
-        if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|own| own == address)) {
+        if let Some(server) = self.attachments.iter().find(|server| server.ips().any(|ip| ip == address)) {
             // Check that the packet leaves through the link that leads to this container.
             return examine_output(self.host, server, output);
         }

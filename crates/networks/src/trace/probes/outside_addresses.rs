@@ -1,4 +1,4 @@
-//! Chooses the addresses of "strangers": imaginary machines outside the host, which `cnm status` uses as the source or
+//! Chooses the addresses of imaginary machines outside the host, which `cnm status` uses as the source or
 //! destination of its test packets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -23,25 +23,27 @@ pub(super) const INTERNET: [IpAddr; 4] = [
 /// - With a default route: the family's addresses in [`INTERNET`].
 /// - Without a default route: the last address of the host's LAN.
 /// - Without an uplink for the family: none.
-pub(super) fn find_strangers(host: &Namespace, family: Family) -> Vec<IpAddr> {
-    let own = host.global_addresses();
+pub(super) fn find_outside_addresses(host: &Namespace, family: Family) -> Vec<IpAddr> {
+    let host_addresses = host.global_addresses();
     let is_usable = |address: &IpAddr| {
-        Family::of(*address) == family && host.source_towards(*address).is_some_and(|source| own.contains(&source))
+        Family::of(*address) == family
+            && host.source_towards(*address).is_some_and(|source| host_addresses.contains(&source))
     };
-    let mut strangers = Vec::from_iter(INTERNET.into_iter().filter(is_usable));
-    if strangers.is_empty() {
-        strangers.extend(own.iter().filter_map(|address| find_lan_stranger(host, *address)).find(is_usable));
+    let mut outside_addresses = Vec::from_iter(INTERNET.into_iter().filter(is_usable));
+    if outside_addresses.is_empty() {
+        outside_addresses
+            .extend(host_addresses.iter().filter_map(|address| find_lan_address(host, *address)).find(is_usable));
     }
-    strangers
+    outside_addresses
 }
 
-/// Returns the last address of the LAN in which the host has the address `own`. Returns `None` for cnm's links and for
+/// Returns the last address of the LAN in which the host has `host_address`. Returns `None` for cnm's links and for
 /// bridges, most of which lead to containers or virtual machines.
-pub(super) fn find_lan_stranger(host: &Namespace, own: IpAddr) -> Option<IpAddr> {
-    let link = host.link_with(own)?;
+pub(super) fn find_lan_address(host: &Namespace, host_address: IpAddr) -> Option<IpAddr> {
+    let link = host.link_with(host_address)?;
     if is_shared_group(link.group) || is_endpoint_group(link.group) || matches!(link.kind, LinkKind::Bridge { .. }) {
         return None;
     }
-    let (_, subnet) = host.addresses.iter().find(|(_, address)| address.addr() == own)?;
+    let (_, subnet) = host.addresses.iter().find(|(_, address)| address.addr() == host_address)?;
     subnet.hosts().next_back().filter(|last| host.link_with(*last).is_none())
 }
