@@ -1,0 +1,170 @@
+//! An attachment (one container interface in one network), and the JSON in which Go's libcni saves it.
+
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ipnet::IpNet;
+use model::{Mac, Owner};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::configuration::saved_plugin_kinds;
+use crate::plugin_kind::PluginKind;
+
+/// The value of `kind` in the files.
+const KIND: &str = "cniCacheV1";
+
+/// A JSON object. It is printed with its keys in alphabetical order, like the maps of libcni.
+pub type Object = Map<String, Value>;
+
+/// An interface in a network namespace that is attached to a network.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Attachment {
+    /// Name of the network.
+    pub network: String,
+    /// `CNI_CONTAINERID`.
+    pub container_id: String,
+    /// `CNI_IFNAME`.
+    pub ifname: String,
+    /// The path of the container's network namespace, or empty if it is unknown. The namespace may not exist any more.
+    pub netns: String,
+    /// The network configuration that ADD used.
+    pub config: Vec<u8>,
+    /// The keys and values of `CNI_ARGS`.
+    pub args: Vec<(String, String)>,
+    /// The values for capabilities, such as port mappings.
+    pub capabilities: Object,
+    /// The result of ADD. `None` while ADD is running, or if it was interrupted.
+    pub result: Option<Object>,
+}
+
+/// The JSON of a saved attachment. The fields are in the same order as in Go's libcni.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct FileContent {
+    kind: String,
+    container_id: String,
+    config: Option<String>,
+    if_name: String,
+    network_name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    netns: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cni_args: Option<Vec<(String, String)>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    capability_args: Option<Object>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    result: Option<Object>,
+}
+
+impl Attachment {
+    pub(super) fn to_bytes(&self) -> Result<Vec<u8>, serde_json::Error> {
+        let content = FileContent {
+            kind: KIND.into(),
+            container_id: self.container_id.clone(),
+            config: Some(BASE64.encode(&self.config)),
+            if_name: self.ifname.clone(),
+            network_name: self.network.clone(),
+            netns: Some(self.netns.clone()).filter(|netns| !netns.is_empty()),
+            cni_args: Some(self.args.clone()).filter(|args| !args.is_empty()),
+            capability_args: Some(self.capabilities.clone()).filter(|capabilities| !capabilities.is_empty()),
+            result: self.result.clone().filter(|result| !result.is_empty()),
+        };
+        // Escape these characters as Go's JSON encoder does. In JSON they can occur only inside strings, so replacing
+        // them in the whole text is safe.
+        let escapes =
+            [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
+        let text = serde_json::to_string(&content)?;
+        Ok(escapes.iter().fold(text, |text, (character, escape)| text.replace(*character, escape)).into_bytes())
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+        let content: FileContent = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if content.kind != KIND {
+            return Err(format!("kind is {:?}, not {KIND}", content.kind));
+        }
+        if content.network_name.is_empty() || content.container_id.is_empty() || content.if_name.is_empty() {
+            return Err("networkName, containerId or ifName is empty".into());
+        }
+
+        let config = BASE64.decode(content.config.unwrap_or_default()).map_err(|error| format!("config: {error}"))?;
+        // libcni before 1.2 (podman and containerd of Debian 12) does not save the namespace's path, but most results
+        // contain that path in `sandbox`.
+        let netns = content.netns.or_else(|| netns_of_result(content.result.as_ref()?)).unwrap_or_default();
+        Ok(Self {
+            network: content.network_name,
+            container_id: content.container_id,
+            ifname: content.if_name,
+            netns,
+            config,
+            args: content.cni_args.unwrap_or_default(),
+            capabilities: content.capability_args.unwrap_or_default(),
+            result: content.result,
+        })
+    }
+
+    /// Returns the attachment's identity: network name, container id and interface name. cnm records this identity in
+    /// link aliases and firewall rules, to find them again.
+    pub fn owner(&self) -> Owner {
+        Owner::new(&self.network, &self.container_id, &self.ifname)
+    }
+
+    /// The `interfaces` of the result: name, MAC address, and the path of the sandbox, which is empty for the host.
+    pub fn interfaces(&self) -> impl Iterator<Item = (&str, Option<Mac>, &str)> {
+        let list = self.result.as_ref().and_then(|result| result.get("interfaces")?.as_array());
+        list.into_iter().flatten().map(|interface| {
+            let [name, mac, sandbox] =
+                ["name", "mac", "sandbox"].map(|key| interface[key].as_str().unwrap_or_default());
+            (name, mac.parse().ok(), sandbox)
+        })
+    }
+
+    /// Returns a copy of the attachment with `path` as its network namespace. The result's `sandbox` fields are
+    /// updated, too.
+    #[must_use]
+    pub fn with_netns(&self, path: &str) -> Self {
+        let mut result = self.result.clone();
+        let interfaces = result.as_mut().and_then(|result| result.get_mut("interfaces")?.as_array_mut());
+        for interface in interfaces.into_iter().flatten().filter(|interface| interface["sandbox"] == *self.netns) {
+            interface["sandbox"] = path.into();
+        }
+        Self { netns: path.to_owned(), result, ..self.clone() }
+    }
+
+    /// Whether the attachment is a pod's `lo` interface, which containerd attaches to the network `cni-loopback`.
+    pub fn is_loopback(&self) -> bool {
+        self.network == "cni-loopback"
+    }
+
+    /// Whether the runtime has called Multus for this attachment.
+    pub(super) fn is_of_multus(&self) -> bool {
+        saved_plugin_kinds(&self.config).contains(&PluginKind::Multus)
+    }
+
+    /// The IP addresses in the result.
+    pub fn addresses(&self) -> Vec<&str> {
+        let Some(result) = &self.result else { return Vec::new() };
+        let addresses = result.get("ips").and_then(Value::as_array).into_iter().flatten().map(|ip| ip.get("address"));
+        // Results before CNI 0.3.0 have one address of each family.
+        let legacy_addresses = ["ip4", "ip6"].into_iter().map(|key| result.get(key).and_then(|ip| ip.get("ip")));
+        addresses.chain(legacy_addresses).flatten().filter_map(Value::as_str).collect()
+    }
+
+    /// The IP addresses in the result, without prefix lengths.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.addresses().into_iter().filter_map(|address| Some(address.parse::<IpNet>().ok()?.addr()))
+    }
+}
+
+/// The attachments to the network with this name.
+pub fn attached_to<'a>(attachments: &'a [Attachment], network: &'a str) -> impl Iterator<Item = &'a Attachment> {
+    attachments.iter().filter(move |attachment| attachment.network == network)
+}
+
+/// The path of the network namespace in a result of ADD.
+fn netns_of_result(result: &Object) -> Option<String> {
+    let interfaces = result.get("interfaces")?.as_array()?;
+    let mut paths = interfaces.iter().filter_map(|interface| interface.get("sandbox")?.as_str());
+    paths.find(|path| !path.is_empty()).map(str::to_owned)
+}
