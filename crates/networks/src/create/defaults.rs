@@ -11,7 +11,7 @@ use crate::cluster::definitions;
 use crate::create::settings::{CreateSettings, FILE};
 use crate::new_network::error::{Cause, NetworkError};
 use crate::new_network::options::{self, ENABLE_IPV4, ENABLE_IPV6};
-use crate::new_network::{Driver, Families, complete_default_routes, may_differ_between_hosts};
+use crate::new_network::{Driver, Families, complete_default_routes, may_differ_between_hosts, parsed_options};
 use crate::store;
 
 type OptionValues = BTreeMap<String, String>;
@@ -54,7 +54,10 @@ impl Choices {
     ///
     /// Returns null if the key is not set or an option is invalid. A later step reports invalid options.
     fn driver_key(&self, options: &OptionValues, key: &str) -> Value {
-        options::parse(self.driver, options).ok().and_then(|mut parsed| parsed.keys.remove(key)).unwrap_or_default()
+        parsed_options::parse(self.driver, options)
+            .ok()
+            .and_then(|mut parsed| parsed.keys.remove(key))
+            .unwrap_or_default()
     }
 
     /// Whether the network masquerades one address family. `mode_key` is `gatewayModeIPv4` or `gatewayModeIPv6`.

@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use super::description::NewNetwork;
 use super::document::Conflist;
 use super::driver::Driver;
+use super::parsed_options::{self, ParsedOptions};
 use super::{ipam, options};
 use crate::new_network::error::NetworkError;
 
@@ -55,7 +56,7 @@ impl NewNetwork {
                 )
                 .into());
         }
-        let options = options::parse(self.driver, &self.options)?;
+        let options = parsed_options::parse(self.driver, &self.options)?;
         self.check_gateway_modes(&options)?;
 
         let mut driver_plugin = self.driver_plugin(&options, ipam)?;
@@ -85,7 +86,7 @@ impl NewNetwork {
     }
 
     /// Returns the plugins that run after the driver's plugin, in the order of their calls.
-    fn chained_plugins(&self, options: &options::Options) -> Result<Vec<Value>, NetworkError> {
+    fn chained_plugins(&self, options: &ParsedOptions) -> Result<Vec<Value>, NetworkError> {
         let mut plugins = Vec::new();
         if self.driver.is_routed_by_host() {
             let mut portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}});
@@ -114,7 +115,7 @@ impl NewNetwork {
 
     /// Checks that the option `ingress` (the routing mesh) is not combined with `--internal` or `icc=false`. Either
     /// would block the connections that the mesh forwards to containers.
-    fn check_ingress(&self, options: &options::Options) -> Result<(), NetworkError> {
+    fn check_ingress(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
         let (what, advice) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
         } else if options.keys.get("icc") == Some(&json!(false)) {
@@ -128,7 +129,7 @@ impl NewNetwork {
 
     /// Checks that only an internal network has the gateway mode `isolated`. The plugin checks this, too, but its error
     /// suggests a JSON key instead of the flag `--internal`.
-    fn check_gateway_modes(&self, options: &options::Options) -> Result<(), NetworkError> {
+    fn check_gateway_modes(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
         for key in ["gatewayModeIPv4", "gatewayModeIPv6"] {
             if !self.internal && options.keys.get(key) == Some(&json!("isolated")) {
                 let error = Error::config(format!("{key}: the gateway mode `isolated` needs an internal network"));
@@ -159,7 +160,7 @@ impl NewNetwork {
     }
 
     /// Builds the configuration of the driver's plugin, including its `ipam` object.
-    fn driver_plugin(&self, options: &options::Options, ipam: Option<Value>) -> Result<Value, NetworkError> {
+    fn driver_plugin(&self, options: &ParsedOptions, ipam: Option<Value>) -> Result<Value, NetworkError> {
         let mut plugin = Map::new();
         let mut set = |key: &str, value: Value| drop(plugin.insert(key.to_owned(), value));
         set("type", json!(self.driver.plugin()));
@@ -229,7 +230,7 @@ pub(crate) fn dns_plugin() -> Value {
 ///
 /// With a VLAN, the id is cut to 7 digits, so that the gateway's interface name, like `br-4b5e57f.4094`, fits the
 /// kernel's limit of 15 characters.
-fn bridge_name(network: &str, options: &options::Options) -> String {
+fn bridge_name(network: &str, options: &ParsedOptions) -> String {
     let digits = if options.keys.contains_key("vlan") { 7 } else { 12 };
     format!("br-{}", &network_id(network)[..digits])
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::description::{NewNetwork, NewSubnet};
 use super::document::Conflist;
 use super::driver::{Driver, IpamDriver};
-use super::options;
+use super::parsed_options::{self, ParsedOptions};
 use super::routes::push;
 use crate::new_network::error::NetworkError;
 
@@ -31,7 +31,7 @@ impl NewNetwork {
 
     /// Builds the configuration of the IPAM plugin `host-local`: an address range for each subnet, and the default
     /// routes.
-    pub fn ipam(&self, options: &options::Options) -> Result<Value, NetworkError> {
+    pub fn ipam(&self, options: &ParsedOptions) -> Result<Value, NetworkError> {
         let ranges = self.subnets.iter().map(|subnet| Ok(json!([self.range_json(subnet, options.host_prefix)?])));
         let ranges = ranges.collect::<Result<Vec<Value>, Error>>()?;
         // The option `hostPrefix` need not suit every subnet: 26 can divide an IPv4 /16, but not an IPv6 /64. Fail only
@@ -124,7 +124,7 @@ impl NewNetwork {
 
 /// Builds the configuration of the IPAM plugin `dhcp`. The plugin sends the container's name as the DHCP host name;
 /// podman, Kubernetes and nerdctl pass that name in `CNI_ARGS`.
-pub(crate) fn dhcp_config(options: &options::Options) -> Result<Value, NetworkError> {
+pub(crate) fn dhcp_config(options: &ParsedOptions) -> Result<Value, NetworkError> {
     if !options.default_route {
         let error =
             Error::config("option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server")
@@ -190,7 +190,7 @@ impl NewNetwork {
         addresses: &[(String, IpAddr)],
     ) -> Result<(), Error> {
         let ipam = &mut conflist.main_plugin_mut()["ipam"];
-        let host_prefix = options::parse(self.driver, &self.options)?.host_prefix;
+        let host_prefix = parsed_options::parse(self.driver, &self.options)?.host_prefix;
         for (name, address) in addresses {
             let refuse = |why: &str, advice: &str| {
                 Err(Error::config(format!("--aux-address {address} {why}")).with_details(advice))
@@ -250,7 +250,7 @@ impl IpamDriver {
         let Self::Plugin(name) = self else { return None };
         let mut ipam = json!({"type": name});
         for (key, value) in options {
-            ipam[key] = options::json_or_text(value);
+            ipam[key] = parsed_options::json_or_text(value);
         }
         Some(ipam)
     }
@@ -270,7 +270,7 @@ impl Conflist {
             // The configuration of an `IpamDriver::Plugin` was built from these options, so it has them already.
             // Setting the option `routes` again would overwrite the default routes that cnm has added.
             if !matches!(driver, IpamDriver::Plugin(_)) {
-                self.main_plugin_mut()["ipam"][key] = options::json_or_text(value);
+                self.main_plugin_mut()["ipam"][key] = parsed_options::json_or_text(value);
             }
         }
         Ok(())

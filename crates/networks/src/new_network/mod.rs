@@ -9,6 +9,7 @@ pub mod error;
 mod ipam;
 pub(crate) mod mtu;
 pub(crate) mod options;
+pub(crate) mod parsed_options;
 mod routes;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Translates the options of network drivers (`-o KEY=VALUE`) to keys in the CNI plugins' configuration.
+//! Lists the options of network drivers (`-o KEY=VALUE`), and the keys that they set in the CNI plugins' configuration.
 //!
 //! An option can have several names, because Docker, podman and the plugins name it differently. For example,
 //! `-o parent=eth0` and `-o master=eth0` both set the key `master` of the plugin `macvlan`.
@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 
 use cni::Error;
-use libcni::views::BANDWIDTH_KEYS;
-use serde_json::{Map, Value, json};
 
 use self::DefaultValue::{Off, On, Word, ZeroBits};
 use self::Scope::{Cluster, Field, FieldWithHostDefault, Host};
@@ -17,7 +15,6 @@ use self::Setting::{
 use super::description::Families;
 use super::driver::Driver;
 use crate::new_network::error::NetworkError;
-use crate::text::misspelling::most_similar;
 
 /// The drivers that create their own bridge.
 const BRIDGES: &[Driver] = &[Driver::Bridge, Driver::Overlay];
@@ -29,7 +26,7 @@ const ALL_DRIVERS: &[Driver] = &[];
 
 /// What an option changes in the configuration.
 #[derive(Debug, Clone, Copy)]
-enum Setting {
+pub(super) enum Setting {
     /// A key of the driver's plugin whose value is `true` or `false`.
     Flag(&'static str),
     /// A key of the driver's plugin whose value is a number.
@@ -106,14 +103,14 @@ pub(super) struct OptionSpec {
     drivers: &'static [Driver],
     /// All names of the option. The first one is shown in errors.
     pub(super) names: &'static [&'static str],
-    setting: Setting,
+    pub(super) setting: Setting,
     pub(super) scope: Scope,
 }
 
 impl OptionSpec {
     /// Whether `driver` supports the option. The options of chained plugins, such as `portmap`, work with every driver
     /// that can publish ports, even if `self.drivers` does not list the driver.
-    fn is_for(&self, driver: Driver) -> bool {
+    pub(super) fn is_for(&self, driver: Driver) -> bool {
         let is_for_chained_plugin = matches!(self.setting, Chained(..)) && driver.is_routed_by_host();
         self.drivers == ALL_DRIVERS || self.drivers.contains(&driver) || is_for_chained_plugin
     }
@@ -256,139 +253,8 @@ pub fn option_names() -> impl Iterator<Item = &'static str> {
     OPTIONS.iter().filter(|option| !matches!(option.setting, Unsupported(_))).flat_map(|option| option.names).copied()
 }
 
-/// A new network's `-o` options after parsing, grouped by the plugin that receives them.
-#[derive(Debug)]
-pub struct Options {
-    /// The configuration keys for the driver's plugin.
-    pub keys: Map<String, Value>,
-    /// The configuration keys for the chained plugins, by plugin name.
-    pub chained_plugin_keys: BTreeMap<&'static str, Map<String, Value>>,
-    /// The option `isolate`: whether other networks reach this network's containers only through published ports.
-    pub isolated: bool,
-    pub default_route: bool,
-    /// The metric of the default route, if the user has chosen one.
-    pub metric: Option<u32>,
-    /// The prefix length of the address range (host subnet) that each host gets in an overlay.
-    pub host_prefix: Option<u8>,
-}
-
-/// Parses the options of a network with this driver.
-///
-/// # Errors
-/// If the driver does not have an option, or its value has the wrong type.
-pub(crate) fn parse(driver: Driver, options: &BTreeMap<String, String>) -> Result<Options, NetworkError> {
-    let mut parsed = Options {
-        keys: Map::new(),
-        chained_plugin_keys: BTreeMap::new(),
-        isolated: true,
-        default_route: true,
-        metric: None,
-        host_prefix: None,
-    };
-    for (name, value) in options {
-        let driver_options = OPTIONS.iter().filter(|option| option.is_for(driver));
-        let Some(option) = driver_options.clone().find(|option| option.names.contains(&name.as_str())) else {
-            // cnm does not know the keys of an arbitrary CNI plugin, so pass the option on.
-            if let Driver::Plugin(_) = driver {
-                parsed.keys.insert(name.clone(), json_or_text(value));
-                continue;
-            }
-            return Err(NetworkError::of_options(&[name], unknown_option(driver, name, driver_options)));
-        };
-
-        let context = |error: Error| invalid_value(name, value, error);
-        match option.setting {
-            Flag(_) | Number(_) | Text(_) | List(_) | Bits(_) => {
-                parsed.keys.extend(to_plugin_key(option.setting, value).map_err(context)?);
-            }
-            Chained(plugin, setting) => {
-                parsed
-                    .chained_plugin_keys
-                    .entry(plugin)
-                    .or_default()
-                    .extend(to_plugin_key(*setting, value).map_err(context)?);
-            }
-            ReadByCnm => {
-                // These options set no key of a plugin. Parse them only to report invalid values.
-                driver.with_mode(options)?;
-                families(options)?;
-                if name == INTERFACE_PREFIX {
-                    // Validate the first interface name with this prefix, like `net0`.
-                    cni::validate_ifname(&format!("{value}0")).map_err(context)?;
-                }
-            }
-            // podman also accepts `isolate=strict`, which additionally blocks networks that are not isolated
-            // themselves. cnm treats it like `true`.
-            Isolate => parsed.isolated = value == "strict" || parse_flag(value).map_err(context)?,
-            NoDefaultRoute => parsed.default_route = !parse_flag(value).map_err(context)?,
-            HostPrefix => {
-                let prefix = value.parse().map_err(|_| context(Error::config("expected a prefix length, like 26")))?;
-                parsed.host_prefix = Some(prefix);
-            }
-            Metric => {
-                parsed.metric = Some(value.parse().map_err(|_| context(Error::config("expected a number")))?);
-            }
-            Unsupported(instead) => {
-                let error = Error::config(format!("option {name} is not supported")).with_details(instead);
-                return Err(NetworkError::of_options(&[name], error));
-            }
-        }
-    }
-
-    if let Some(limits) = parsed.chained_plugin_keys.get_mut("bandwidth") {
-        add_bursts(limits);
-    }
-    Ok(parsed)
-}
-
-fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
+pub(super) fn invalid_value(name: &str, value: &str, error: Error) -> NetworkError {
     NetworkError::of_options(&[name], error.context(format!("option {name}={value}")))
-}
-
-/// The largest burst that the plugin `bandwidth` accepts, in bits.
-const MAX_BURST: u64 = (u32::MAX as u64 - 1) * 8;
-/// The smallest default burst, in bits. It holds one packet of the largest possible MTU with its Ethernet header.
-const MIN_DEFAULT_BURST: u64 = 66_000 * 8;
-
-/// Adds a burst for each rate that has none, because the plugin `bandwidth` requires both. The default burst is one
-/// second of traffic.
-fn add_bursts(limits: &mut Map<String, Value>) {
-    for (rate, burst) in BANDWIDTH_KEYS {
-        if let Some(rate) = limits.get(rate).and_then(Value::as_u64).filter(|rate| *rate != 0) {
-            limits.entry(burst).or_insert_with(|| json!(rate.clamp(MIN_DEFAULT_BURST, MAX_BURST)));
-        }
-    }
-}
-
-/// Converts an option's value to a plugin's configuration key and JSON value. Returns `None` if the setting does not
-/// map directly to a key.
-fn to_plugin_key(setting: Setting, value: &str) -> Result<Option<(String, Value)>, Error> {
-    let (key, value) = match setting {
-        Flag(key) => (key, json!(parse_flag(value)?)),
-        Number(key) => (key, json!(value.parse::<i64>().map_err(|_| Error::config("expected a number"))?)),
-        Text(key) => (key, json!(value)),
-        List(_) if value.contains(',') => return Err(Error::config("expected a colon between the names, not a comma")),
-        List(key) => (key, json!(value.split(':').filter(|name| !name.is_empty()).collect::<Vec<_>>())),
-        Bits(key) => (key, json!(parse_bits(value)?)),
-        _ => return Ok(None),
-    };
-    Ok(Some((key.to_owned(), value)))
-}
-
-/// Parses an option's value as JSON, or else takes it as a string. Used for keys whose types cnm does not know.
-pub(crate) fn json_or_text(value: &str) -> Value {
-    serde_json::from_str(value).unwrap_or_else(|_| json!(value))
-}
-
-fn unknown_option<'a>(driver: Driver, name: &str, known: impl Iterator<Item = &'a OptionSpec>) -> Error {
-    let known = known.filter(|option| !matches!(option.setting, Unsupported(_)));
-    let known: Vec<&str> = known.flat_map(|option| option.names.iter().copied()).collect();
-    let details = match most_similar(name, &known) {
-        Some(similar) => format!("did you mean {similar}?"),
-        None => format!("its options are {}", known.join(", ")),
-    };
-    let mode = if driver == Driver::UnmanagedBridge { " with mode=unmanaged" } else { "" };
-    Error::config(format!("the driver {}{mode} has no option {name}", driver.name())).with_details(details)
 }
 
 /// Rewrites a plugin's error so that it names the option that the user typed, instead of the plugin's key. For example,

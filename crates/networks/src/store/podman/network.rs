@@ -116,7 +116,7 @@ impl PodmanNetwork {
         if let Some(interface) = self.network_interface.as_ref().filter(|name| !name.is_empty()) {
             options.insert(driver.interface_option().to_owned(), interface.clone());
         }
-        // Ignore an unknown `mode` here: `options::parse` reports it later.
+        // Ignore an unknown `mode` here: `parsed_options::parse` reports it later.
         let driver = driver.with_mode(&options).unwrap_or(driver);
         let subnets: Vec<NewSubnet> = self.subnets.iter().flatten().map(Subnet::to_new_subnet).collect();
         // cnm's podman driver also sets the IPAM driver `dhcp` on networks with subnets, only to keep podman from
