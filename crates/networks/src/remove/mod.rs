@@ -4,6 +4,7 @@
 //! stay until the last of these files is removed.
 
 pub mod prune;
+mod pruner;
 pub mod revert_to_reference;
 pub mod uninstall;
 mod unknown;
@@ -26,7 +27,7 @@ use crate::cluster::definitions;
 use crate::cni_status::is_invalid_configuration;
 use crate::engines::multi_engine;
 use crate::properties::has_pod_routes;
-use crate::remove::prune::{PruneOptions, Pruner, Report};
+use crate::remove::pruner::{PruneOptions, Pruner, Report};
 use crate::{ingress, store};
 
 /// What a removal does if containers are still connected.

@@ -1,0 +1,317 @@
+//! Removes the stale state of deleted containers from one network, for `cnm prune` and `cnm network rm`.
+//!
+//! An *attachment* is one container's connection to a network, for which the runtime normally saves a CNI result. Its
+//! *endpoint* is the container's interface in the kernel.
+//!
+//! Pruning first calls DEL for each attachment whose endpoint is gone, and then calls each plugin's GC. GC removes the
+//! state of every attachment that is not listed in `cni.dev/valid-attachments`. So that list has the saved attachments
+//! that are still in use, and also the endpoints without a saved result.
+//!
+//! If a network's configuration was deleted, GC cannot be called. This module then deletes the network's links itself.
+
+use cni::{Command, Error};
+use libcni::cache::Attachment;
+use libcni::configuration::NetworkConfig;
+use libcni::endpoint::Locator;
+use libcni::metadata::Origin;
+use libcni::plugin_chain::{detach, join_errors};
+use libcni::plugin_kind::PluginKind;
+use libcni::runtime::{ContainerVariables, Runtime, lock_network};
+use libcni::sandbox::lock;
+use linux::Linux;
+use model::{LockMode, Owner};
+use serde_json::{Value, json};
+use system::progress;
+
+use crate::cluster::definitions;
+use crate::cni_status::gc_or_status_request;
+use crate::remove::unknown;
+use crate::store::docker::{PLACEHOLDER_IFNAME, recent_placeholders};
+
+/// The options of `cnm prune`, which select the attachments to remove.
+#[derive(Debug, Clone, Default)]
+pub struct PruneOptions {
+    /// Also disconnect the containers that still exist.
+    pub all: bool,
+    /// The containers that `--keep` protects from being disconnected.
+    pub keep: Vec<Keep>,
+    /// Only report what would be removed.
+    pub dry_run: bool,
+}
+
+/// An argument of `--keep`: a container that pruning must not disconnect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Keep {
+    container_id: String,
+    /// The interface to keep, or `None` to keep all of the container's interfaces.
+    ifname: Option<String>,
+}
+
+impl Keep {
+    /// Parses `ID` or `ID:INTERFACE`. A container id has no colon.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (id, ifname) = text.split_once(':').map_or((text, None), |(id, ifname)| (id, Some(ifname)));
+        cni::validate_container_id(id)
+            .and_then(|()| ifname.map_or(Ok(()), cni::validate_ifname))
+            .map_err(|error| error.to_string())?;
+        Ok(Self { container_id: id.to_owned(), ifname: ifname.map(str::to_owned) })
+    }
+
+    fn matches(&self, container_id: &str, ifname: &str) -> bool {
+        self.container_id == container_id && self.ifname.as_ref().is_none_or(|name| name == ifname)
+    }
+}
+
+/// What pruning has removed from one network, or would remove with `--dry-run`.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The name of the network.
+    pub network: String,
+    /// The disconnected attachments.
+    pub removed: Vec<Attachment>,
+    /// The attachments that stay connected.
+    pub kept: Vec<Attachment>,
+    /// The names of the deleted host links. They are listed only for a network whose configuration was deleted.
+    pub links: Vec<String>,
+    /// The plugins whose GC was called.
+    pub called: Vec<String>,
+    /// A note for the user that explains why GC was skipped for some or all plugins.
+    pub note: Option<String>,
+    /// Whether the network itself was removed.
+    pub is_network_removed: bool,
+}
+
+impl Report {
+    pub(crate) fn new(network: &str) -> Self {
+        Self { network: network.to_owned(), ..Self::default() }
+    }
+
+    /// Returns this report if `errors` is empty, and otherwise one error that combines them.
+    fn or_errors(self, errors: &[Error]) -> Result<Self, Error> {
+        if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
+    }
+
+    /// Whether the network has no attachments and no unused links.
+    pub fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.kept.is_empty() && self.links.is_empty()
+    }
+}
+
+/// Removes the stale state of deleted containers from one network.
+pub(crate) struct Pruner<'a> {
+    runtime: &'a Runtime,
+    options: &'a PruneOptions,
+    /// The saved attachments of the network.
+    attachments: Vec<Attachment>,
+    /// The container interfaces that the kernel shows in this network. They include containers whose runtime saves its
+    /// CNI results where cnm does not look.
+    connected: Vec<Owner>,
+    locator: Locator,
+}
+
+impl<'a> Pruner<'a> {
+    /// Reads the attachments of a network.
+    pub(crate) fn new(runtime: &'a Runtime, options: &'a PruneOptions, network: &str) -> Result<Self, Error> {
+        let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(network))?;
+        Ok(Self {
+            runtime,
+            options,
+            attachments: runtime.attachments_to(network)?,
+            connected,
+            locator: Locator::default(),
+        })
+    }
+
+    /// Locks a network, reads its attachments, and calls `prune`. Without the lock, `cnm connect` could add a container
+    /// after the attachments were read, and GC would disconnect that container.
+    pub(super) fn with_lock(
+        runtime: &'a Runtime,
+        options: &'a PruneOptions,
+        network: &str,
+        prune: impl FnOnce(&Self) -> Result<Report, Error>,
+    ) -> Result<Report, Error> {
+        let _lock = lock_network(network, LockMode::Exclusive)?;
+        prune(&Self::new(runtime, options, network)?)
+    }
+
+    /// Calls DEL for a network's stale attachments, and then the GC of its plugins.
+    pub(crate) fn prune_network(&self, network: &NetworkConfig) -> Result<Report, Error> {
+        // Fail before changing anything if `cniVersion` is unknown.
+        network.known_version()?;
+        let mut report = Report::new(&network.name);
+        let mut errors = self.detach_stale(&mut report);
+        for attachment in self.unsaved_attachments() {
+            // cnm cannot call DEL for a container without a saved CNI result. `--all` can disconnect it only through
+            // GC, and only if the network's main plugin is one of cnm's.
+            let is_removed = self.options.all
+                && !self.must_keep(&attachment)
+                && self.runtime.for_network(network).is_own_plugin(&network.main_plugin().name);
+            if is_removed { report.removed.push(attachment) } else { report.kept.push(attachment) }
+        }
+        if self.options.dry_run {
+            return report.or_errors(&errors);
+        }
+
+        // Without `--all`, skip GC if a container's id is unknown: `cni.dev/valid-attachments` could not list the
+        // container, so GC would release its addresses. This happens if a reference plugin has connected the container
+        // and no result was saved. Only cnm's plugins write the id into the link's alias.
+        if let Some(link) = unknown::find_veth(self.runtime, network, &self.attachments)?
+            && !self.options.all
+        {
+            report.note = Some(format!(
+                "no plugin has cleaned up: {link} belongs to a container that cnm does not know; stop that container, \
+                 and run `cnm prune` again"
+            ));
+            return report.or_errors(&errors);
+        }
+
+        let mut valid_attachments = self.valid_attachments(&report.kept);
+        // While Docker starts or stops a container in an overlay, the container's address is reserved under a dummy
+        // container id (a placeholder). List these ids as valid, so that GC keeps their addresses.
+        if definitions::is_agent_overlay(network) || network.metadata.origin == Origin::Docker {
+            valid_attachments.extend(
+                recent_placeholders(&network.name).map(|id| json!({"containerID": id, "ifname": PLACEHOLDER_IFNAME})),
+            );
+        }
+
+        errors.extend(self.call_gc(network, &valid_attachments, &mut report));
+        report.or_errors(&errors)
+    }
+
+    /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
+    fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
+        let mut errors = Vec::new();
+        // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
+        let runtime = &self.runtime.for_network(network);
+        let mut notes = Vec::new();
+        for plugin in &network.plugins {
+            let plugin_name = &plugin.name;
+            // Obey `disableGC` only for other projects' plugins. The key exists because GC would disconnect running
+            // containers that its caller does not know. That cannot happen with cnm's plugins, because cnm finds all
+            // their containers in the kernel.
+            if network.disable_gc && !runtime.is_own_plugin(plugin_name) {
+                notes.push(format!("{plugin_name} has not cleaned up: the configuration has disableGC"));
+                continue;
+            }
+            // Skip Multus, whose GC can disconnect running pods. It replaces cnm's list of valid attachments with its
+            // own list, which lacks the pods that were started before Multus was installed.
+            if plugin.kind() == PluginKind::Multus {
+                notes.push(format!(
+                    "{plugin_name} has not cleaned up: cnm skips its GC, which can disconnect running pods"
+                ));
+                continue;
+            }
+            let Ok(Some(mut request)) = gc_or_status_request(runtime, network, plugin) else {
+                let reason =
+                    "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
+                notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
+                continue;
+            };
+            // The CNI specification defines `cni.dev/valid-attachments`. Go's libcni also sends the list as
+            // `cni.dev/attachments` since version 1.2.3, so send both keys.
+            request["cni.dev/valid-attachments"] = json!(valid_attachments);
+            request["cni.dev/attachments"] = json!(valid_attachments);
+            match runtime.call(Command::Gc.as_str(), plugin, &request, &ContainerVariables::default()) {
+                Ok(_) => report.called.push(plugin_name.clone()),
+                Err(error) => errors.push(error),
+            }
+        }
+        report.note = Some(notes.join("\n  ")).filter(|notes| !notes.is_empty());
+        errors
+    }
+
+    /// Prunes a network whose configuration file was deleted. Calls DEL with the copy of the configuration in each
+    /// saved CNI result, and then deletes unused host links, such as the bridge.
+    pub(crate) fn prune_without_configuration(&self, name: &str) -> Result<Report, Error> {
+        let mut report = Report::new(name);
+        report.note = Some("its configuration was deleted".into());
+        let mut errors = self.detach_stale(&mut report);
+        let mut host = Linux::open(None)?;
+        let links = if self.options.dry_run {
+            lifecycle::unused_links(&mut host, name)
+        } else {
+            lifecycle::delete_unused_links(&mut host, name)
+        };
+        match links {
+            Ok(links) => report.links = links.into_iter().map(|link| link.name).collect(),
+            Err(error) => errors.push(error),
+        }
+        report.or_errors(&errors)
+    }
+
+    /// Calls DEL for the network's stale attachments. Records the kept and the removed attachments in the report, and
+    /// returns the errors.
+    fn detach_stale(&self, report: &mut Report) -> Vec<Error> {
+        let mut errors = Vec::new();
+        for attachment in progress::count("container", &self.attachments) {
+            if self.must_keep(attachment) {
+                report.kept.push(attachment.clone());
+            } else if !self.options.dry_run
+                && let Err(error) = self.detach(attachment)
+            {
+                errors.push(error);
+            } else {
+                report.removed.push(attachment.clone());
+            }
+        }
+        errors
+    }
+
+    fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
+        // Correct or clear an outdated namespace path, so that DEL cannot delete another container's links.
+        let resolved = self.locator.resolve(attachment);
+        let _lock = lock(&resolved.netns)?;
+        detach(self.runtime, &resolved)
+    }
+
+    /// Whether pruning must keep an attachment, for one of two reasons:
+    /// - `--keep` names the attachment.
+    /// - The container is still connected, and the user has not given `--all`.
+    fn must_keep(&self, attachment: &Attachment) -> bool {
+        let Attachment { container_id, ifname, .. } = attachment;
+        if self.options.keep.iter().any(|keep| keep.matches(container_id, ifname)) {
+            return true;
+        }
+        if self.options.all {
+            return false;
+        }
+        self.locator.locate(attachment).is_in_use
+            || self.connected.iter().any(|endpoint| has_endpoint(attachment, endpoint))
+    }
+
+    /// Returns the attachments that exist in the kernel, but for which cnm finds no saved result.
+    fn unsaved_attachments(&self) -> impl Iterator<Item = Attachment> {
+        let is_saved = |endpoint: &&Owner| self.attachments.iter().any(|attachment| has_endpoint(attachment, endpoint));
+        self.connected.iter().filter(move |endpoint| !is_saved(endpoint)).map(|endpoint| Attachment {
+            network: endpoint.network.clone(),
+            container_id: endpoint.container.clone(),
+            ifname: endpoint.ifname.clone(),
+            ..Attachment::default()
+        })
+    }
+
+    /// Returns the attachments that GC must keep, as the value of `cni.dev/valid-attachments`.
+    ///
+    /// A container that `--keep` names is listed even without a saved result, because its runtime may save results
+    /// elsewhere. Its interface defaults to `eth0`.
+    fn valid_attachments(&self, kept: &[Attachment]) -> Vec<Value> {
+        let mut entries = Vec::new();
+        for attachment in kept {
+            entries.push(json!({"containerID": attachment.container_id, "ifname": attachment.ifname}));
+        }
+        for keep in &self.options.keep {
+            let is_listed = kept.iter().any(|attachment| keep.matches(&attachment.container_id, &attachment.ifname));
+            if !is_listed {
+                let ifname = keep.ifname.as_deref().unwrap_or("eth0");
+                entries.push(json!({"containerID": keep.container_id, "ifname": ifname}));
+            }
+        }
+        entries
+    }
+}
+
+/// Whether an endpoint in the kernel belongs to a saved attachment.
+pub(super) fn has_endpoint(attachment: &Attachment, endpoint: &Owner) -> bool {
+    let Owner { network, container, ifname } = endpoint;
+    (&attachment.network, &attachment.container_id, &attachment.ifname) == (network, container, ifname)
+}
