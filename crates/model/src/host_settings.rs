@@ -1,7 +1,7 @@
 //! Saves a host link's name, group, state and alias while the plugin `host-device` lends the link to a container.
 
 use crate::Owner;
-use crate::owner::{MAX_ALIAS, cut};
+use crate::owner::tag::{MAX_ALIAS, cut};
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///

@@ -21,6 +21,7 @@ mod host_settings;
 pub mod interface;
 mod kernel;
 mod link;
+mod overlay_agent;
 mod owner;
 pub mod pod_admission;
 pub mod pod_policy;
@@ -44,12 +45,10 @@ pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl}
 pub use dns::{DnsEntry, DnsServer, is_domain_name};
 pub use firewall::backend::Backend;
 pub use firewall::forwarding::{ACCEPT_PUBLISHED_PORTS, Forwarding, ForwardingBackend, Ingress};
-pub use firewall::intent::{
-    ControlPlane, ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, Firewall, Inbound, Intent, OVERLAY_AGENT_DIRECTORY,
-    OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET, OVERLAY_AGENT_SOCKET, PluginRules, VxlanSenders,
-};
+pub use firewall::intent::{ControlPlane, Inbound, Intent, VxlanSenders};
 pub use firewall::publish::{Hairpin, Protocol, Publication, PublishedPort, SetMark};
 pub use firewall::rule_owner::{RuleConflict, RuleOwner, RuleOwnerId};
+pub use firewall::traits::{Firewall, PluginRules};
 pub use host_settings::HostSettings;
 pub use kernel::change::Change;
 pub use kernel::error::KernelError;
@@ -63,7 +62,13 @@ pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,
     Parent, Peer, PortFlags, PortVlan, Tap, VlanRange, Vxlan,
 };
-pub use owner::{Owner, OwnerTag, is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
+pub use overlay_agent::{
+    ENCRYPTED_UNDERLAY, FIREWALL_LAYOUT, OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK, OVERLAY_AGENT_POD_SOCKET,
+    OVERLAY_AGENT_SOCKET,
+};
+pub use owner::Owner;
+pub use owner::link_group::{is_endpoint_group, is_shared_group, leaving_group, network_group, shared_group};
+pub use owner::tag::OwnerTag;
 pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};
 pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};

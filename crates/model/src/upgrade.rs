@@ -4,7 +4,7 @@
 //! Those releases created fewer rules. So if a network's comments have these words, CHECK does not report that the
 //! network lacks rules.
 
-use crate::owner::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
+use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
 
 /// The words in a firewall comment that mark the object as taken over from an earlier release. They follow the
 /// comment's leading hashes (the tag). Do not change the words: 0.1.0 writes them, too.

@@ -8,3 +8,4 @@ pub(crate) mod forwarding;
 pub(crate) mod intent;
 pub(crate) mod publish;
 pub(crate) mod rule_owner;
+pub(crate) mod traits;

@@ -1,0 +1,164 @@
+//! The trait [`Firewall`], which turns *intents* (goals such as "masquerade this subnet") into rules.
+//! `netfilter::HostFirewall` implements the trait.
+//!
+//! An `owner` is the attachment (network, container and interface name) for which a plugin was called. The *host lock*
+//! is a file lock that protects a network's shared objects from concurrent plugin calls.
+
+use crate::{Backend, ForwardingBackend, Intent, KernelError, Owner, RuleConflict, RuleOwner, RuleOwnerId};
+
+/// The plugin to which firewall rules belong.
+///
+/// A rule's `Owner` names only the attachment, which is the same for all plugins of a conflist. This value says which
+/// plugin's DEL deletes the rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum PluginRules {
+    /// The network's main plugin, for example `bridge`.
+    Driver,
+    /// The plugin `portmap`, whose rules publish ports ([`Intent::Publish`]).
+    Portmap,
+    /// The plugin `firewall`, whose rules filter forwarded packets ([`Intent::Forward`]).
+    Firewall,
+}
+
+/// The firewall of the host's network namespace.
+pub trait Firewall {
+    /// Returns the backend for configurations that name none: nftables if the kernel has it, otherwise iptables.
+    fn preferred(&mut self) -> Backend;
+
+    /// Checks whether a backend can be used.
+    ///
+    /// # Errors
+    /// Says what is missing, and how to install or enable it.
+    fn usable(&mut self, backend: Backend) -> Result<(), KernelError>;
+
+    /// Checks whether a backend for [`Forwarding`] can be used.
+    ///
+    /// # Errors
+    /// Says what is missing, and how to install or enable it.
+    fn can_forward(&mut self, backend: ForwardingBackend) -> Result<(), KernelError> {
+        match (backend, self.preferred()) {
+            (ForwardingBackend::Nftables, _) => self.usable(Backend::Nftables),
+            (ForwardingBackend::Iptables, _) => self.usable(Backend::Iptables),
+            (ForwardingBackend::Auto, preferred) => self.usable(preferred),
+            (ForwardingBackend::Firewalld, _) => Err(KernelError::other(
+                "use firewalld",
+                "it is not running; start it (systemctl start firewalld), or choose another backend",
+            )),
+        }
+    }
+
+    /// Validates the host's settings file, which controls the accept rules that cnm adds to other programs' firewalls.
+    ///
+    /// # Errors
+    /// When the settings file is invalid.
+    fn check_settings(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    /// Returns the existing per-network rules that conflict with the requested rules (`intents`), and so would make
+    /// [`Firewall::install`] fail. Changes nothing.
+    ///
+    /// # Errors
+    /// When the rules cannot be read, or the intents need [settings](Firewall::check_settings) that are invalid.
+    fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns whether [`Firewall::install`] needs the host lock exclusively for `intents`. That is the case if the
+    /// rules are read and written by separate commands: a concurrent change between the two would be lost.
+    fn needs_exclusive_lock(&mut self, _intents: &[Intent]) -> bool {
+        false
+    }
+
+    /// Returns whether the rules of `network` were created by 0.1.0-alpha or 0.1.0-beta, and no ADD or REPAIR has
+    /// completed them since. CHECK accepts missing objects in such a network.
+    // COMPAT(0.1.0-beta): later releases create complete rules.
+    fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
+        Ok(false)
+    }
+
+    /// Installs the rules that the attachment `owner` requests in `intents`. Rules that exist already stay as they are.
+    ///
+    /// The caller holds the host lock: exclusively if [`Firewall::needs_exclusive_lock`] says so, otherwise shared.
+    /// Without the lock, this call could skip a shared rule because it exists, just before the DEL of the network's
+    /// last endpoint deletes that rule.
+    ///
+    /// # Errors
+    /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
+    fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
+
+    /// Completes [`Firewall::install`]: if an intent needs its subnet in a firewalld zone, adds the subnet to that
+    /// zone. The caller does not hold the host lock, because firewalld can be slow.
+    ///
+    /// # Errors
+    /// When firewalld refuses a subnet, or does not answer.
+    fn add_to_zones(&mut self) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    /// Compares `intents` with the existing rules. Returns one message for each intent whose rules are missing or
+    /// different. Returns no messages if the network [has outdated rules](Firewall::has_outdated_rules).
+    fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
+
+    /// Deletes `plugin`'s rules for the attachment `owner` from every backend, whether cnm or the corresponding
+    /// reference plugin has created them.
+    ///
+    /// The network's shared rules stay. Missing rules are not an error.
+    ///
+    /// `known` are the intents that ADD has installed for `owner`, if the caller can reconstruct them. Some rules of
+    /// the reference plugins can only be found by the addresses in these intents. The caller does not hold the host
+    /// lock.
+    ///
+    /// # Errors
+    /// Continues after a failure, then reports everything that could not be deleted.
+    fn remove(&mut self, plugin: PluginRules, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError>;
+
+    /// Deletes the rules that the endpoints of `network` share.
+    ///
+    /// The caller holds the host lock exclusively, and has checked under the lock that the network has no endpoint. So
+    /// a concurrent ADD either counts as an endpoint, or runs afterwards and creates the rules again.
+    ///
+    /// # Errors
+    /// Continues after a failure, then reports everything that could not be deleted.
+    fn remove_shared(&mut self, network: &str) -> Result<(), KernelError>;
+
+    /// Removes the network's subnets from their firewalld zone.
+    ///
+    /// Call this after [`Firewall::remove_shared`], without the host lock. It also works if an earlier process was
+    /// killed between the two calls.
+    ///
+    /// # Errors
+    /// Continues after a failure, then reports everything that could not be removed.
+    fn remove_from_zones(&mut self, _network: &str) -> Result<(), KernelError> {
+        Ok(())
+    }
+
+    /// GC: deletes the rules of one plugin that belong to attachments of `network` which are not `valid`.
+    ///
+    /// # Errors
+    /// Continues after a failure, then reports everything that could not be deleted.
+    fn remove_invalid(&mut self, plugin: PluginRules, network: &str, valid: &[Owner]) -> Result<(), KernelError>;
+
+    /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset
+    /// (`nft -f`). Such rules may belong to containers that were deleted after the ruleset was saved.
+    fn has_met_loaded_rules(&self) -> bool {
+        false
+    }
+
+    /// Lists the networks, endpoints, containers and subnets for which rules exist (the rules' *owners*). An owner may
+    /// be listed several times.
+    fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {
+        Ok(Vec::new())
+    }
+
+    /// Deletes the rules of the given networks, endpoints, containers or subnets.
+    ///
+    /// The caller holds the host lock exclusively, and has checked under the lock that these owners no longer exist.
+    /// Afterwards the caller must call [`Firewall::remove_from_zones`] for their networks.
+    ///
+    /// # Errors
+    /// Continues after a failure, then reports everything that could not be deleted.
+    fn remove_rule_owners(&mut self, _owners: &[RuleOwnerId]) -> Result<(), KernelError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,25 @@
+//! The paths, names and versions that the plugins and the daemon `overlay-agent` must agree on.
+
+/// The layout version of the overlays' nftables sets that `overlay-agent` writes, such as the allowed VXLAN senders.
+///
+/// The agent reports this number to the plugin, because an old agent may still run after an upgrade. cnm's tables as a
+/// whole have a separate layout version, in `nftables/definition.rs` of the crate `netfilter`.
+pub const FIREWALL_LAYOUT: u32 = 2;
+
+/// Path of the Unix socket at which `overlay-agent` accepts requests.
+pub const OVERLAY_AGENT_SOCKET: &str = "/run/overlay-agent.sock";
+
+/// Path of `overlay-agent`'s socket when the agent runs in a Kubernetes pod. It is in a subdirectory, so that the pod
+/// need not mount all of `/run`.
+pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
+
+/// The WireGuard device that `overlay-agent` creates. Encrypted overlays send their packets by it.
+pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
+
+/// The state directory of `overlay-agent`. The file `VNI.json` holds the address ranges that this host assigns to
+/// containers (its host subnets) in the overlay with that VNI.
+pub const OVERLAY_AGENT_DIRECTORY: &str = "/var/lib/cni/overlay-agent";
+
+/// The directory for state files that `overlay-agent` cannot write to [`OVERLAY_AGENT_DIRECTORY`]. If both directories
+/// have a file, the copy in this fallback directory is newer.
+pub const OVERLAY_AGENT_FALLBACK: &str = "/run/overlay-agent.state";

@@ -1,0 +1,50 @@
+//! The link groups by which DEL and GC find a network's links.
+//!
+//! A *link group* is a number that the kernel stores with each link (`ip link set eth0 group 7`). An *endpoint* is the
+//! link that connects one container with the network, such as a veth.
+
+use crate::hash::hash;
+
+// The lower 29 bits of a link group are a hash of the network's name. The upper 3 bits say whether the link is an
+// endpoint that DEL is removing, a connected endpoint, or a shared link such as the bridge.
+const GROUP_HASH_MASK: u32 = 0x1fff_ffff;
+const LEAVING_GROUPS: u32 = 0x2000_0000;
+const ENDPOINT_GROUPS: u32 = 0x4000_0000;
+const SHARED_GROUPS: u32 = 0x6000_0000;
+
+/// Returns the link group (`IFLA_GROUP`) of the endpoints of `network`.
+///
+/// It is at least 2^30, so that it is not the kernel's default group 0. It is below 2^31, because some tools print
+/// groups as signed numbers.
+#[must_use]
+pub fn network_group(network: &str) -> u32 {
+    u32::from_be_bytes(hash(network)) & GROUP_HASH_MASK | ENDPOINT_GROUPS
+}
+
+/// Returns the link group (`IFLA_GROUP`) of endpoints that a DEL is removing from `network`. They do not count as
+/// endpoints any more, and GC deletes them if the DEL was killed.
+#[must_use]
+pub fn leaving_group(network: &str) -> u32 {
+    network_group(network) & GROUP_HASH_MASK | LEAVING_GROUPS
+}
+
+/// Returns the link group (`IFLA_GROUP`) of links that cnm has created for all endpoints of `network`, like a bridge.
+///
+/// A link's alias also shows that the link is cnm's, but the alias needs a second netlink message. The group is set
+/// together with the link, so it identifies the link even if ADD was killed between the two messages.
+#[must_use]
+pub fn shared_group(network: &str) -> u32 {
+    network_group(network) & GROUP_HASH_MASK | SHARED_GROUPS
+}
+
+/// Returns whether a link group marks the shared links, such as the bridge, of any network ([`shared_group`]).
+#[must_use]
+pub const fn is_shared_group(group: u32) -> bool {
+    group & !GROUP_HASH_MASK == SHARED_GROUPS
+}
+
+/// Returns whether a link group marks the endpoints of any network ([`network_group`] or [`leaving_group`]).
+#[must_use]
+pub const fn is_endpoint_group(group: u32) -> bool {
+    matches!(group & !GROUP_HASH_MASK, LEAVING_GROUPS | ENDPOINT_GROUPS)
+}
