@@ -67,7 +67,7 @@ impl Binding {
     }
 
     /// Whether the server has sent the subnet mask.
-    pub(crate) fn has_subnet(&self) -> bool {
+    pub(crate) fn has_subnet_mask(&self) -> bool {
         self.value(SUBNET_MASK).len() == 4
     }
 

@@ -10,7 +10,7 @@ use model::Mac;
 
 use crate::binding::Binding;
 use crate::clock::now;
-use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER, ServerMessage};
+use crate::message::{ClientMessage, Kind, Options, REQUESTED_ADDRESS, SERVER_ID, ServerMessage};
 
 const BROADCAST: Mac = Mac([0xff; 6]);
 /// The size of the receive buffer: the usual Ethernet MTU.
@@ -24,9 +24,9 @@ const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timeouts {
     /// How long to wait for the reply to a DHCPREQUEST (`-timeout`).
-    pub(crate) answer: Duration,
+    pub(crate) reply: Duration,
     /// The longest pause before a retransmission (`-resendmax`). The pauses begin with one second, and double.
-    pub(crate) pause: Duration,
+    pub(crate) max_pause: Duration,
     /// How long acquiring an address may take in total (`-resendtimeout`).
     pub(crate) total: Duration,
 }
@@ -55,16 +55,16 @@ pub(crate) enum Reply {
     /// The server has sent a DHCPNAK: the client must not use the address.
     Refused,
     /// No server has replied in time.
-    None,
+    TimedOut,
 }
 
-/// Which servers get the DHCPREQUEST that extends a lease.
+/// Which DHCP server may acknowledge a DHCPREQUEST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Audience {
-    /// Unicast to the server that granted the lease (state RENEWING).
-    Server,
-    /// Broadcast to all servers (state REBINDING).
-    All,
+pub(crate) enum Responder {
+    /// Only the server that has offered or granted the lease (states REQUESTING and RENEWING).
+    ChosenServer,
+    /// Any server (state REBINDING).
+    AnyServer,
 }
 
 /// The DHCP client of one interface.
@@ -87,7 +87,7 @@ impl Client<'_> {
     /// errors if the interface is down or deleted.
     pub(crate) fn acquire(&self, wanted: Option<Ipv4Addr>, timeouts: Timeouts) -> io::Result<Ack> {
         let start = Instant::now();
-        let end = start + timeouts.total;
+        let deadline = start + timeouts.total;
         let mut discover = self.options.clone();
         if let Some(address) = wanted {
             discover.insert(REQUESTED_ADDRESS, address.octets().to_vec());
@@ -95,56 +95,57 @@ impl Client<'_> {
 
         let mut pause = Duration::from_secs(1);
         let mut failure = io::ErrorKind::TimedOut;
-        while Instant::now() < end {
-            let next = (Instant::now() + pause).min(end);
-            pause = (pause * 2).min(timeouts.pause);
+        while Instant::now() < deadline {
+            let next_attempt = (Instant::now() + pause).min(deadline);
+            pause = (pause * 2).min(timeouts.max_pause);
             self.send(&self.message(Kind::Discover, start, &discover), BROADCAST)?;
             let is_offer = |offer: &ServerMessage| {
                 offer.kind == Kind::Offer && offer.server().is_some() && !offer.address.is_unspecified()
             };
-            let Some((offer, _)) = self.wait(next, is_offer)? else { continue };
+            let Some((offer, _)) = self.wait(next_attempt, is_offer)? else { continue };
 
             let server = offer.server().unwrap_or(offer.sender);
             let mut options = self.options.clone();
             options.insert(REQUESTED_ADDRESS, offer.address.octets().to_vec());
-            options.insert(SERVER, server.octets().to_vec());
+            options.insert(SERVER_ID, server.octets().to_vec());
             let request = self.message(Kind::Request, start, &options);
-            let until = (Instant::now() + timeouts.answer).min(end);
-            match self.request(&request, Server { ip: server, mac: BROADCAST }, Audience::Server, until)? {
+            let until = (Instant::now() + timeouts.reply).min(deadline);
+            match self.request(&request, Server { ip: server, mac: BROADCAST }, Responder::ChosenServer, until)? {
                 Reply::Accepted(ack) => return Ok(ack),
                 Reply::Refused => failure = io::ErrorKind::ConnectionRefused,
-                Reply::None => {}
+                Reply::TimedOut => {}
             }
             // Pause until the next attempt. Unlike a sleep, this wait can be cancelled.
-            self.wait(next, |_| false)?;
+            self.wait(next_attempt, |_| false)?;
         }
         Err(failure.into())
     }
 
-    /// Extends the lease of `address`, which `server` has given.
+    /// Extends the lease of `address`, which `server` has given. The request is a unicast to `server`, or a broadcast
+    /// if any server may acknowledge it.
     pub(crate) fn renew(
         &self,
         address: Ipv4Addr,
         server: Server,
-        audience: Audience,
+        responder: Responder,
         timeout: Duration,
     ) -> io::Result<Reply> {
         let start = Instant::now();
-        let is_unicast = audience == Audience::Server;
+        let is_unicast = responder == Responder::ChosenServer;
         let to = is_unicast.then_some(server.ip);
         let mac = if is_unicast { server.mac } else { BROADCAST };
         let request = ClientMessage { address: Some(address), to, ..self.message(Kind::Request, start, self.options) };
-        Ok(match self.request(&request, Server { mac, ..server }, audience, start + timeout)? {
+        Ok(match self.request(&request, Server { mac, ..server }, responder, start + timeout)? {
             // A DHCPACK for another address does not extend this lease.
             Reply::Accepted(ack) if ack.binding.address != address => Reply::Refused,
-            answer => answer,
+            reply => reply,
         })
     }
 
     /// Sends a DHCPRELEASE. Servers do not reply to it.
     pub(crate) fn release(&self, address: Ipv4Addr, server: Server) -> io::Result<()> {
         let mut options = self.options.clone();
-        options.insert(SERVER, server.ip.octets().to_vec());
+        options.insert(SERVER_ID, server.ip.octets().to_vec());
         let message = self.message(Kind::Release, Instant::now(), &options);
         self.send(&ClientMessage { address: Some(address), to: Some(server.ip), ..message }, server.mac)
     }
@@ -158,7 +159,7 @@ impl Client<'_> {
         self.socket.send(&message.to_packet(), to)
     }
 
-    /// Sends a DHCPREQUEST to `server.mac` repeatedly, until a reply arrives or the time `end` is reached.
+    /// Sends a DHCPREQUEST to `server.mac` repeatedly, until a reply arrives or `deadline` is reached.
     ///
     /// A DHCPNAK counts only if it comes from `server.ip`. Other servers on the LAN see a broadcast request, too, and
     /// an authoritative one refuses even a valid address that it has not assigned itself.
@@ -166,50 +167,54 @@ impl Client<'_> {
         &self,
         message: &ClientMessage<'_>,
         server: Server,
-        audience: Audience,
-        end: Instant,
+        responder: Responder,
+        deadline: Instant,
     ) -> io::Result<Reply> {
-        let is_answer = |answer: &ServerMessage| match answer.kind {
-            Kind::Nak => answer.server().unwrap_or(answer.sender) == server.ip,
-            Kind::Ack if answer.address.is_unspecified() => false,
+        let is_reply = |reply: &ServerMessage| match reply.kind {
+            Kind::Nak => reply.server().unwrap_or(reply.sender) == server.ip,
+            Kind::Ack if reply.address.is_unspecified() => false,
             // In the state REBINDING, any server may confirm the client's current address.
-            Kind::Ack if audience == Audience::All && message.address == Some(answer.address) => true,
-            Kind::Ack => answer.server().is_none_or(|other| other == server.ip),
+            Kind::Ack if responder == Responder::AnyServer && message.address == Some(reply.address) => true,
+            Kind::Ack => reply.server().is_none_or(|other| other == server.ip),
             _ => false,
         };
 
         let since = now();
-        while Instant::now() < end {
+        while Instant::now() < deadline {
             self.send(message, server.mac)?;
-            let Some((answer, mac)) = self.wait((Instant::now() + REQUEST_PAUSE).min(end), is_answer)? else {
+            let Some((reply, mac)) = self.wait((Instant::now() + REQUEST_PAUSE).min(deadline), is_reply)? else {
                 continue;
             };
-            if answer.kind == Kind::Nak {
+            if reply.kind == Kind::Nak {
                 return Ok(Reply::Refused);
             }
-            let server = Server { ip: answer.server().unwrap_or(server.ip), mac };
-            let binding = Binding { address: answer.address, options: answer.options };
+            let server = Server { ip: reply.server().unwrap_or(server.ip), mac };
+            let binding = Binding { address: reply.address, options: reply.options };
             return Ok(Reply::Accepted(Ack { binding, server, since }));
         }
-        Ok(Reply::None)
+        Ok(Reply::TimedOut)
     }
 
-    /// Waits until `end` for a server's message that `wanted` accepts. Returns the message and its sender's MAC
+    /// Waits until `deadline` for a server's message that `wanted` accepts. Returns the message and its sender's MAC
     /// address.
-    fn wait(&self, end: Instant, wanted: impl Fn(&ServerMessage) -> bool) -> io::Result<Option<(ServerMessage, Mac)>> {
+    fn wait(
+        &self,
+        deadline: Instant,
+        wanted: impl Fn(&ServerMessage) -> bool,
+    ) -> io::Result<Option<(ServerMessage, Mac)>> {
         let mut buffer = [0; MAX_PACKET];
         loop {
             if self.cancelled.is_some_and(|cancelled| cancelled.load(Ordering::SeqCst)) {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            let until = (Instant::now() + CANCEL_INTERVAL).min(end);
+            let until = (Instant::now() + CANCEL_INTERVAL).min(deadline);
             // A packet that is longer than the buffer is truncated, and then fails to parse.
             if let Some((length, sender)) = self.socket.receive(&mut buffer, until)?
                 && let Some(message) = ServerMessage::parse(&buffer[..length.min(MAX_PACKET)], self.id).filter(&wanted)
             {
                 return Ok(Some((message, sender)));
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Ok(None);
             }
         }

@@ -89,7 +89,7 @@ fn systemd_listener() -> Option<i32> {
 /// Parses the arguments like Go's package `flag`: `-name value` or `-name=value`, with one or two dashes.
 fn parse(arguments: &[String]) -> Result<Arguments, String> {
     let timeouts =
-        Timeouts { answer: Duration::from_secs(10), pause: Duration::from_secs(62), total: Duration::from_secs(60) };
+        Timeouts { reply: Duration::from_secs(10), max_pause: Duration::from_secs(62), total: Duration::from_secs(60) };
     let started_by_plugin = system::daemon::is_started_on_demand();
     let settings = DaemonSettings { socket: default_socket(), host_prefix: String::new(), timeouts, started_by_plugin };
     let mut parsed = Arguments { settings, pid_file: None, listener: None };
@@ -109,8 +109,8 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
             "socketpath" => settings.socket = value.into(),
             "hostprefix" => settings.host_prefix = value,
             "pidfile" => parsed.pid_file = Some(value.into()),
-            "timeout" => settings.timeouts.answer = time()?,
-            "resendmax" => settings.timeouts.pause = time()?,
+            "timeout" => settings.timeouts.reply = time()?,
+            "resendmax" => settings.timeouts.max_pause = time()?,
             "resendtimeout" => settings.timeouts.total = time()?,
             "listener" => {
                 parsed.listener = Some(value.parse().map_err(|_| format!("{argument}: expected a number"))?);
@@ -164,7 +164,7 @@ mod tests {
             (Some("/host/run/x.sock"), "/host", false)
         );
         assert_eq!(
-            [timeouts.answer, timeouts.pause, timeouts.total].map(|time| time.as_millis()),
+            [timeouts.reply, timeouts.max_pause, timeouts.total].map(|time| time.as_millis()),
             [500, 90_000, 1_800_000]
         );
         assert_eq!(parsed.pid_file, Some("/run/d.pid".into()));

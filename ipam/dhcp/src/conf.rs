@@ -6,8 +6,8 @@ use cni::json::Node;
 use cni::{Error, Request};
 
 use crate::message::{
-    CLASSLESS_ROUTES, CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, ROUTERS, SUBNET_MASK, USER_CLASS,
-    VENDOR_CLASS, WANTED_OPTIONS,
+    CLASSLESS_ROUTES, CLIENT_ID, DOMAIN_NAME, HOST_NAME, NAME_SERVERS, Options, PARAMETER_REQUEST_LIST, ROUTERS,
+    SUBNET_MASK, USER_CLASS, VENDOR_CLASS,
 };
 
 /// Returns the default of `daemonSocketPath`, as in the reference plugin.
@@ -84,7 +84,7 @@ impl DhcpConf {
         wanted.sort_unstable_by_key(|&option| (option > SUBNET_MASK, option != CLASSLESS_ROUTES, option));
         wanted.dedup();
         if !wanted.is_empty() {
-            options.insert(WANTED_OPTIONS, wanted);
+            options.insert(PARAMETER_REQUEST_LIST, wanted);
         }
         Ok(Self { options, priority: ipam.number("priority", 0..=u32::MAX)?.unwrap_or_default() })
     }
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn requested_options_are_added_to_the_default_ones() {
-        let wanted = |ipam| parse(ipam, "").unwrap().options.remove(&WANTED_OPTIONS);
+        let wanted = |ipam| parse(ipam, "").unwrap().options.remove(&PARAMETER_REQUEST_LIST);
         assert_eq!(wanted("{}"), Some(vec![1, 121, 3, 6, 15]));
         assert_eq!(wanted(r#"{"request":[{"option":"42"}]}"#), Some(vec![1, 121, 3, 6, 15, 42]));
         assert_eq!(wanted(r#"{"request":[{"skipDefault":true,"option":"subnet-mask"}]}"#), Some(vec![1]));

@@ -105,7 +105,7 @@ impl Daemon {
 
             if scan == Scan::Sweep {
                 next_sweep = Instant::now() + SWEEP_INTERVAL;
-                match self.end_if_idle(listener, socket_inode) {
+                match self.remove_socket_if_idle(listener, socket_inode) {
                     Ok(true) => return Ok(()),
                     Ok(false) => {}
                     Err(error) => log::warn(format!("cannot remove the idle daemon's socket: {error}; trying again")),
@@ -191,7 +191,7 @@ impl Daemon {
 
     /// Removes the socket and returns `true` if the daemon can exit: a plugin has started it, and no lease or request
     /// is left. The next ADD starts a new daemon.
-    fn end_if_idle(&self, listener: &UnixListener, socket_inode: Option<u64>) -> io::Result<bool> {
+    fn remove_socket_if_idle(&self, listener: &UnixListener, socket_inode: Option<u64>) -> io::Result<bool> {
         let DaemonSettings { socket, started_by_plugin, .. } = &self.leases.settings;
         // Check for running requests first, and for leases second. In the opposite order, a request could add its lease
         // and finish between the two checks, and the daemon would exit although it has a lease to renew.

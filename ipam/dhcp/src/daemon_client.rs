@@ -20,11 +20,14 @@ use crate::socket::{leases_directory, lock, log_file};
 /// How long the plugin waits for the daemon's response. This is longer than the daemon's default DHCP timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// How often the plugin sends a request if the daemon closes the connection without a response.
+const MAX_ATTEMPTS: usize = 3;
+
 /// The client through which the `dhcp` plugin sends requests to `dhcp daemon`.
 pub(crate) struct DaemonClient<'a> {
     pub(crate) socket: &'a Path,
     /// The value of `CNI_PATH`, in which the daemon's binary is searched.
-    pub(crate) path: &'a str,
+    pub(crate) cni_path: &'a str,
 }
 
 impl DaemonClient<'_> {
@@ -40,7 +43,7 @@ impl DaemonClient<'_> {
         let line = serde_json::to_string(request).map_err(|error| failed(error.into()))?;
 
         // Retry: an idle daemon may exit just before it would accept the connection.
-        for _ in 0..3 {
+        for _ in 0..MAX_ATTEMPTS {
             let stream = self.connect().map_err(failed)?;
             match socket::ask(&stream, &line, Framing::Line, RESPONSE_TIMEOUT) {
                 Ok(response) if response.is_empty() => {}
@@ -88,7 +91,7 @@ impl DaemonClient<'_> {
 
     /// Starts the daemon in the background.
     fn start(&self) -> io::Result<()> {
-        let mut programs = self.path.split(':').map(|directory| Path::new(directory).join("dhcp"));
+        let mut programs = self.cni_path.split(':').map(|directory| Path::new(directory).join("dhcp"));
         let program = programs.find(|program| is_own_daemon(program));
         let program = program
             .ok_or_else(|| io::Error::new(ErrorKind::NotFound, "cnm's `dhcp` plugin was not found in CNI_PATH"))?;
@@ -160,7 +163,7 @@ mod tests {
             stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request").unwrap();
         });
         let error =
-            DaemonClient { socket: &socket, path: "" }.ask(&DaemonRequest::Status { network: None }).unwrap_err();
+            DaemonClient { socket: &socket, cni_path: "" }.ask(&DaemonRequest::Status { network: None }).unwrap_err();
         assert!(error.msg.starts_with("the daemon of the reference plugin answers at "), "{error}");
         assert!(error.details.contains("; stop "), "{error}");
         server.join().unwrap();

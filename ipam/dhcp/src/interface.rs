@@ -72,7 +72,7 @@ impl Interface {
 
     /// Takes a snapshot of the interface's routes before `binding` is replaced. The snapshot has no routes if the
     /// interface lacks the binding's address.
-    pub(crate) fn read(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
+    pub(crate) fn snapshot(&mut self, binding: &Binding) -> Result<FormerConfig, Error> {
         let has_address = self.linux.addresses(Netns::Sandbox, self.link.index)?.contains(&binding.net());
         let routes = if has_address { Some(self.routes()?) } else { None };
         Ok(FormerConfig { binding: binding.clone(), routes })

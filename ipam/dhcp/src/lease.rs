@@ -95,23 +95,23 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// Returns when the client asks its own server to extend the lease (T1), in seconds since the boot.
-    pub(crate) fn renewal(&self) -> i64 {
+    /// Returns the time at which the client asks its own server to extend the lease (T1), in seconds since the boot.
+    pub(crate) fn renews_at(&self) -> i64 {
         self.since + self.binding.renewal_time()
     }
 
-    /// Returns when the client asks any server to extend the lease (T2), in seconds since the boot.
-    pub(crate) fn rebinding(&self) -> i64 {
+    /// Returns the time at which the client asks any server to extend the lease (T2), in seconds since the boot.
+    pub(crate) fn rebinds_at(&self) -> i64 {
         self.since + self.binding.rebinding_time()
     }
 
-    /// Returns when the lease expires, in seconds since the boot.
-    pub(crate) fn end(&self) -> i64 {
+    /// Returns the time at which the lease expires, in seconds since the boot.
+    pub(crate) fn expires_at(&self) -> i64 {
         self.since + self.binding.duration()
     }
 
     /// Whether a server has acknowledged the lease, and it has not expired.
     pub(crate) fn is_valid(&self) -> bool {
-        self.state == State::Bound && now() < self.end()
+        self.state == State::Bound && now() < self.expires_at()
     }
 }

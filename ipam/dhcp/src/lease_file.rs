@@ -188,9 +188,9 @@ mod tests {
     fn a_file_of_0_1_0_is_read_with_its_time_of_day() {
         let started_before = |seconds| Lease::parse(released_file(boot_time() + now() - seconds).as_bytes()).unwrap();
         let lease = started_before(3000);
-        assert!(lease.is_valid() && lease.renewal() < now() && lease.link.is_none(), "{lease:?}");
+        assert!(lease.is_valid() && lease.renews_at() < now() && lease.link.is_none(), "{lease:?}");
         assert!(!started_before(3700).is_valid());
-        assert!(started_before(-9000).end() <= now() + 3600, "the clock was set back");
+        assert!(started_before(-9000).expires_at() <= now() + 3600, "the clock was set back");
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl Leases {
                 continue;
             }
             let netns = leases.settings.open_netns_of(&lease).ok().and_then(|netns| leases.keep_open(netns));
-            leases.write(&attachment, |slot| slot.set(Renewal::new(lease, netns)));
+            leases.change_slot(&attachment, |slot| slot.set(Renewal::new(lease, netns)));
         }
         leases
     }
@@ -110,7 +110,7 @@ impl Leases {
 
     /// Locks an attachment's entry in the lease table, and calls `change` on the entry. If a background renewal holds
     /// the lock while it waits for a DHCP server, that renewal is cancelled.
-    fn write<T>(&self, attachment: &LeaseOwner, change: impl FnOnce(&Slot) -> T) -> T {
+    fn change_slot<T>(&self, attachment: &LeaseOwner, change: impl FnOnce(&Slot) -> T) -> T {
         let slot = Arc::clone(locked(&self.slots).entry(attachment.clone()).or_default());
         slot.has_waiting_request.store(true, Ordering::SeqCst);
         let writer = locked(&slot.writer);
@@ -139,7 +139,7 @@ impl Leases {
     /// ADD: gets an address from a server.
     pub(crate) fn add(&self, request: &LeaseRequest) -> Result<AddResult, Error> {
         let target = self.open_target(request)?;
-        self.write(&target.attachment.clone(), |slot| {
+        self.change_slot(&target.attachment.clone(), |slot| {
             let mut interface = Interface::open(&target.netns, &target.attachment.ifname, None)?;
             interface.bring_up()?;
             let link = interface.identity();
@@ -187,7 +187,7 @@ impl Leases {
         let timeouts = self.settings.timeouts;
         let ack =
             client.acquire(wanted, timeouts).map_err(|error| explain(&error, &target.attachment.ifname, timeouts))?;
-        if !ack.binding.has_subnet() {
+        if !ack.binding.has_subnet_mask() {
             let _ = client.release(ack.binding.address, ack.server);
             return Err(Error::internal("DHCP option Subnet Mask not found in DHCPACK").with_details(
                 "the DHCP server must send option 1; remove \"skipDefault\" from ipam.request if it is set",
@@ -244,14 +244,14 @@ impl Leases {
     pub(crate) fn repair(&self, request: &RepairRequest) -> Result<Ipv4Addr, Error> {
         let attachment = &request.lease.attachment;
         if request.wait || self.get(attachment).is_none() {
-            self.write(attachment, |slot| {
+            self.change_slot(attachment, |slot| {
                 let mut renewal = match slot.get() {
                     Some(renewal) => renewal,
                     None => self.assume_lease(request)?,
                 };
                 if request.wait {
                     // Contact the server at once, without waiting for the back-off after earlier failures.
-                    renewal.skip_pause();
+                    renewal.skip_backoff();
                     renewal.advance(&self.settings, &slot.has_waiting_request);
                 }
                 slot.set(renewal);
@@ -297,7 +297,7 @@ impl Leases {
 
     /// DEL: releases an attachment's lease, if it has one.
     pub(crate) fn release(&self, attachment: &LeaseOwner) {
-        self.write(attachment, |slot| self.release_slot(attachment, slot));
+        self.change_slot(attachment, |slot| self.release_slot(attachment, slot));
     }
 
     fn release_slot(&self, attachment: &LeaseOwner, slot: &Slot) {

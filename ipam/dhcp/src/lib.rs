@@ -137,7 +137,7 @@ impl Plugin for Dhcp {
         let conf = DhcpConf::parse(request)?;
         let socket = socket(request)?;
         let add = DaemonRequest::Add(lease_request(request, &conf)?);
-        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&add)?;
+        let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&add)?;
         let mut result = AddResult::parse(&Node::named("response of the DHCP daemon", &response), Version::V1_1_0)?;
         result.routes.iter_mut().for_each(|route| route.priority = conf.priority);
         Ok(result)
@@ -145,7 +145,7 @@ impl Plugin for Dhcp {
 
     fn del(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         if !daemon.may_have_leases() {
             return Ok(());
         }
@@ -159,7 +159,7 @@ impl Plugin for Dhcp {
 
     fn check(&self, request: &Request) -> Result<(), Error> {
         let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         let response = daemon.ask(&DaemonRequest::Check(attachment(request)))?;
         compare_address(&response, &recorded_addresses(request)?, &request.ifname)
     }
@@ -178,13 +178,13 @@ impl Plugin for Dhcp {
 
         let repair =
             RepairRequest { lease: lease_request(request, &conf)?, address, gateway, wait: !request.is_host_only() };
-        let response = DaemonClient { socket: &socket, path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
+        let response = DaemonClient { socket: &socket, cni_path: &request.path }.ask(&DaemonRequest::Repair(repair))?;
         compare_address(&response, &recorded, &request.ifname)
     }
 
     fn gc(&self, request: &Request, valid: &[Attachment]) -> Result<(), Error> {
         let socket = socket(request)?;
-        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         if !daemon.may_have_leases() {
             return Ok(());
         }
@@ -199,7 +199,7 @@ impl Plugin for Dhcp {
         let socket = socket(request)?;
         // Parse the configuration only to report its errors.
         DhcpConf::parse(request)?;
-        let daemon = DaemonClient { socket: &socket, path: &request.path };
+        let daemon = DaemonClient { socket: &socket, cni_path: &request.path };
         // Succeed if there is neither a running daemon nor a lease file, because the first ADD starts the daemon.
         // Otherwise query the daemon: it may be the reference plugin's daemon, with which ADD would fail.
         if !daemon.may_have_leases() {

@@ -24,8 +24,8 @@ pub(crate) const REQUESTED_ADDRESS: u8 = 50;
 pub(crate) const LEASE_TIME: u8 = 51;
 const OVERLOAD: u8 = 52;
 pub(crate) const MESSAGE_TYPE: u8 = 53;
-pub(crate) const SERVER: u8 = 54;
-pub(crate) const WANTED_OPTIONS: u8 = 55;
+pub(crate) const SERVER_ID: u8 = 54;
+pub(crate) const PARAMETER_REQUEST_LIST: u8 = 55;
 pub(crate) const RENEWAL_TIME: u8 = 58;
 pub(crate) const REBINDING_TIME: u8 = 59;
 pub(crate) const VENDOR_CLASS: u8 = 60;
@@ -162,7 +162,7 @@ impl ServerMessage {
 
     /// Returns the server's address (option 54).
     pub(crate) fn server(&self) -> Option<Ipv4Addr> {
-        addresses(self.options.get(&SERVER)?).next()
+        addresses(self.options.get(&SERVER_ID)?).next()
     }
 }
 

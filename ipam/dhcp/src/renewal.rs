@@ -14,7 +14,7 @@ use cni::Error;
 use model::Owner;
 use system::log;
 
-use crate::client::{Ack, Audience, Client, Reply, Timeouts, explain};
+use crate::client::{Ack, Client, Reply, Responder, Timeouts, explain};
 use crate::clock::{Backoff, now};
 use crate::interface::Interface;
 use crate::lease::{Lease, LeaseOwner, State};
@@ -32,18 +32,18 @@ pub(crate) struct Renewal {
     /// has ended.
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
-    ask_at: i64,
+    request_at: i64,
     /// The consecutive failures to get a lease from a DHCP server.
-    asking: Backoff,
+    request_backoff: Backoff,
     /// When to update the interface, the DNS names and the lease file. `None` if they are up to date.
     apply_at: Option<i64>,
     /// The consecutive failures to update the interface, the DNS names or the lease file.
-    applying: Backoff,
+    apply_backoff: Backoff,
 }
 
 impl Renewal {
     pub(crate) fn new(lease: Lease, netns: Option<File>) -> Self {
-        let ask_at = if lease.state == State::Bound { lease.renewal() } else { now() };
+        let request_at = if lease.state == State::Bound { lease.renews_at() } else { now() };
         // Schedule `apply`, which updates the interface and the lease file, in these cases:
         // - The lease has ended, or is unconfirmed: its file was lost, and no server has replied since.
         // - `former` still holds the interface's old address and routes, so a change is unfinished.
@@ -53,25 +53,25 @@ impl Renewal {
         Self {
             lease,
             netns: netns.map(Arc::new),
-            ask_at,
-            asking: Backoff::default(),
+            request_at,
+            request_backoff: Backoff::default(),
             apply_at,
-            applying: Backoff::default(),
+            apply_backoff: Backoff::default(),
         }
     }
 
-    /// Returns when [`Renewal::advance`] must be called next, in seconds since the boot.
+    /// Returns the time at which [`Renewal::advance`] must be called next, in seconds since the boot.
     pub(crate) fn due(&self) -> i64 {
-        self.apply_at.map_or(self.ask_at, |apply_at| apply_at.min(self.ask_at))
+        self.apply_at.map_or(self.request_at, |apply_at| apply_at.min(self.request_at))
     }
 
     /// Skips the back-off, so that the next [`Renewal::advance`] retries a failed step at once.
-    pub(crate) fn skip_pause(&mut self) {
+    pub(crate) fn skip_backoff(&mut self) {
         if self.apply_at.is_some() {
             self.apply_at = Some(now());
         }
         if !self.lease.is_valid() {
-            self.ask_at = now();
+            self.request_at = now();
         }
     }
 
@@ -79,12 +79,14 @@ impl Renewal {
     pub(crate) fn problem(&self) -> Option<String> {
         let address = self.lease.binding.address;
         let (problem, backoff) = match self.lease.state {
-            State::Unconfirmed => (format!("the lease of {address} was lost, and is requested again"), &self.asking),
+            State::Unconfirmed => {
+                (format!("the lease of {address} was lost, and is requested again"), &self.request_backoff)
+            }
             _ if !self.lease.is_valid() => {
-                (format!("the lease of {address} has ended, and is requested again"), &self.asking)
+                (format!("the lease of {address} has ended, and is requested again"), &self.request_backoff)
             }
             _ if self.lease.former.is_some() => {
-                (format!("the new lease of {address} is not applied to the interface"), &self.applying)
+                (format!("the new lease of {address} is not applied to the interface"), &self.apply_backoff)
             }
             _ => return None,
         };
@@ -95,17 +97,17 @@ impl Renewal {
     /// Runs the steps that are due: contacts a server, and applies the lease. Setting `cancelled` aborts the wait for
     /// the server.
     pub(crate) fn advance(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) {
-        let max_pause = settings.timeouts.pause.as_secs().cast_signed();
-        if self.ask_at <= now() {
+        let max_pause = settings.timeouts.max_pause.as_secs().cast_signed();
+        if self.request_at <= now() {
             let before = self.lease.clone();
-            if let Err(error) = self.ask(settings, cancelled)
+            if let Err(error) = self.renew_or_acquire(settings, cancelled)
                 && !cancelled.load(Ordering::SeqCst)
             {
                 // `fail` records the failure, and returns the time of the next attempt.
-                self.ask_at = self.asking.fail(&self.subject(), error.msg, max_pause);
+                self.request_at = self.request_backoff.fail(&self.subject(), error.msg, max_pause);
             }
             if self.lease.state == State::Bound {
-                self.ask_at = self.ask_at.min(self.lease.end());
+                self.request_at = self.request_at.min(self.lease.expires_at());
             }
             if self.lease != before {
                 self.apply_at = Some(now());
@@ -115,10 +117,10 @@ impl Renewal {
         if self.apply_at.is_some_and(|apply_at| apply_at <= now()) {
             self.apply_at = match self.apply(settings) {
                 Ok(()) => None,
-                Err(error) => Some(self.applying.fail(&self.subject(), error.msg, max_pause)),
+                Err(error) => Some(self.apply_backoff.fail(&self.subject(), error.msg, max_pause)),
             };
             // `reset` returns whether an earlier attempt has failed. Only then is the success worth logging.
-            if self.apply_at.is_none() && self.applying.reset() {
+            if self.apply_at.is_none() && self.apply_backoff.reset() {
                 log::info(format!("{}: the lease is applied and saved", self.subject()));
             }
         }
@@ -136,9 +138,9 @@ impl Renewal {
     }
 
     /// Renews a valid lease, ends an expired lease, or acquires a new lease by DHCPDISCOVER.
-    fn ask(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) -> Result<(), Error> {
+    fn renew_or_acquire(&mut self, settings: &DaemonSettings, cancelled: &AtomicBool) -> Result<(), Error> {
         if self.lease.state == State::Bound && !self.lease.is_valid() {
-            self.end("has expired");
+            self.mark_ended("has expired");
             return Ok(());
         }
 
@@ -150,48 +152,49 @@ impl Renewal {
     fn renew(&mut self, client: Client<'_>, settings: &DaemonSettings) -> Result<(), Error> {
         let lease = &self.lease;
         let address = lease.binding.address;
-        let end = lease.end();
-        let audience = if now() < lease.rebinding() { Audience::Server } else { Audience::All };
-        let deadline = if audience == Audience::Server { lease.rebinding() } else { end };
-        let timeout = settings.timeouts.answer.min(Duration::from_secs((deadline - now()).max(1).cast_unsigned()));
-        let answer = client.renew(address, lease.server, audience, timeout);
+        let expires_at = lease.expires_at();
+        let responder = if now() < lease.rebinds_at() { Responder::ChosenServer } else { Responder::AnyServer };
+        let deadline = if responder == Responder::ChosenServer { lease.rebinds_at() } else { expires_at };
+        let timeout = settings.timeouts.reply.min(Duration::from_secs((deadline - now()).max(1).cast_unsigned()));
+        let reply = client.renew(address, lease.server, responder, timeout);
         drop(client);
 
-        match answer.map_err(|error| Error::internal(format!("cannot renew the lease of {address}: {error}")))? {
+        match reply.map_err(|error| Error::internal(format!("cannot renew the lease of {address}: {error}")))? {
             Reply::Accepted(ack) => return self.accept(ack, settings),
-            Reply::Refused => self.end("was refused by the server"),
-            Reply::None => {
-                let reason = format!("no server has renewed the lease of {address}, which ends in {} s", end - now());
+            Reply::Refused => self.mark_ended("was refused by the server"),
+            Reply::TimedOut => {
+                let reason =
+                    format!("no server has renewed the lease of {address}, which ends in {} s", expires_at - now());
                 // Call `fail` only to record and log the failure, not for its back-off. RFC 2131 says when to retry a
                 // renewal: after half of the time until `deadline`.
-                self.asking.fail(&self.subject(), reason, 0);
+                self.request_backoff.fail(&self.subject(), reason, 0);
                 let pause = ((deadline - now()) / 2).max(MIN_RENEWAL_PAUSE);
-                self.ask_at = (now() + pause).min(deadline);
+                self.request_at = (now() + pause).min(deadline);
             }
         }
         Ok(())
     }
 
     fn discover(&mut self, client: Client<'_>, settings: &DaemonSettings) -> Result<(), Error> {
-        let timeouts = Timeouts { total: settings.timeouts.answer, ..settings.timeouts };
+        let timeouts = Timeouts { total: settings.timeouts.reply, ..settings.timeouts };
         let ack = client.acquire(Some(self.lease.binding.address), timeouts);
         drop(client);
         self.accept(ack.map_err(|error| explain(&error, &self.lease.attachment.ifname, timeouts))?, settings)
     }
 
     /// Marks the lease as ended. DHCPDISCOVER follows a second later, after the address was removed from the interface.
-    fn end(&mut self, how: &str) {
+    fn mark_ended(&mut self, how: &str) {
         log::warn(format!("{}: the lease of {} {how}; asking again", self.subject(), self.lease.binding.address));
         self.lease.state = State::Ended;
-        self.asking.reset();
-        self.ask_at = now() + 1;
+        self.request_backoff.reset();
+        self.request_at = now() + 1;
     }
 
     /// Updates the lease from a DHCPACK, and schedules the next renewal.
     fn accept(&mut self, ack: Ack, settings: &DaemonSettings) -> Result<(), Error> {
         let Ack { mut binding, server, since } = ack;
         let old = self.lease.binding.clone();
-        if !binding.has_subnet() {
+        if !binding.has_subnet_mask() {
             // Keep the old options: some servers omit unchanged options in a renewal.
             binding.options = old.options.clone().into_iter().chain(binding.options).collect();
         }
@@ -199,12 +202,12 @@ impl Renewal {
         let has_changed = !binding.configures_like(&old);
         if self.lease.former.is_none() && (has_changed || binding.name_servers() != old.name_servers()) {
             // Record the interface's current address and routes, which `apply` replaces.
-            self.lease.former = Some(self.open_interface(settings)?.read(&old)?);
+            self.lease.former = Some(self.open_interface(settings)?.snapshot(&old)?);
         }
 
         let subject = self.subject();
         let net = binding.net();
-        let had_failed = self.asking.reset();
+        let had_failed = self.request_backoff.reset();
         if net != old.net() {
             log::warn(format!(
                 "{subject}: the server has changed the address from {} to {net}; the runtime still has the old \
@@ -223,7 +226,7 @@ impl Renewal {
         lease.server = server;
         lease.since = since;
         lease.has_changed |= has_changed;
-        self.ask_at = lease.renewal().max(now() + 1);
+        self.request_at = lease.renews_at().max(now() + 1);
         Ok(())
     }
 
@@ -238,7 +241,7 @@ impl Renewal {
         let mut interface = self.open_interface(settings)?;
         let lease = &mut self.lease;
         if is_ended && lease.former.is_none() {
-            lease.former = Some(interface.read(&lease.binding)?);
+            lease.former = Some(interface.snapshot(&lease.binding)?);
         }
         // Save the lease file first, because it lists the interface's routes. The kernel deletes these routes together
         // with the old address, and a restarted daemon needs the list to restore them.

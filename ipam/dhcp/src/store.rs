@@ -14,7 +14,7 @@ use crate::lease::{Lease, LeaseOwner};
 use crate::socket::leases_directory;
 
 /// The extension of a lease file while it is being written.
-const TEMPORARY: &str = "new";
+const TEMPORARY_EXTENSION: &str = "new";
 
 /// Returns the path of an attachment's lease file.
 pub(crate) fn path(socket: &Path, attachment: &LeaseOwner) -> PathBuf {
@@ -44,7 +44,7 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 
     let mut leases = Vec::new();
     for path in names.iter().map(|name| directory.join(name)) {
-        if path.extension().is_some_and(|extension| extension == TEMPORARY) {
+        if path.extension().is_some_and(|extension| extension == TEMPORARY_EXTENSION) {
             let _ = file::remove(&path);
             continue;
         }
@@ -61,8 +61,14 @@ pub(crate) fn read_all(socket: &Path) -> Vec<Lease> {
 pub(crate) fn save(socket: &Path, lease: &Lease) -> Result<(), Error> {
     let path = path(socket, &lease.attachment);
     let text = lease.to_json().map_err(|error| file_error("save", &path, error))?;
-    file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
-        .map_err(|error| file_error("save", &path, error))
+    file::replace(
+        &path,
+        &path.with_extension(TEMPORARY_EXTENSION),
+        text.as_bytes(),
+        Access::Private,
+        Durability::Volatile,
+    )
+    .map_err(|error| file_error("save", &path, error))
 }
 
 /// Deletes an attachment's lease file, if it exists.

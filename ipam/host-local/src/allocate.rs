@@ -4,11 +4,7 @@
 //! restarted container gets its earlier address back.
 //!
 //! A *range set* is one entry of `ipam.ranges`: a list of ranges that together supply one address. The *owner* is the
-//! container interface that gets the addresses. `store.index` is a cache of the reservation files, whereas a variable
-//! `index` is the position of a range set.
-//!
-//! `Holders` remembers which container had each released address. `find_holder` is unrelated to that history: it tells
-//! whether the host or its router uses an address without a reservation.
+//! container interface that gets the addresses. `store.index` is a cache of the reservation files.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,7 +19,7 @@ use crate::holders::{Holder, Holders, Identity};
 use crate::locked_store::LockedStore;
 use crate::owner::Owner;
 use crate::range::{self, Range, RangeSet};
-use crate::store::FindHolder;
+use crate::store::FindLanUser;
 
 /// How often ADD searches a range set for a free address before it gives up. Before each retry, it reads all
 /// reservation files again.
@@ -68,13 +64,20 @@ impl Preferences {
     }
 }
 
+/// How ADD chooses an address from a range set.
+#[derive(PartialEq)]
+enum Choice {
+    /// The requested (static) address, which is in the subnet of this range.
+    Requested(Range, Address),
+    AnyFree,
+}
+
 /// An address that ADD reserves.
 #[derive(PartialEq)]
 struct Allocation {
     /// The index of the range set from which the address comes.
-    index: usize,
-    /// The requested (static) address and its range. `None` means the next free address.
-    requested: Option<(Range, Address)>,
+    set_index: usize,
+    choice: Choice,
 }
 
 /// Reserves the `requested` static addresses, and a free address from each range set that contains none of them. If any
@@ -88,25 +91,25 @@ pub(crate) fn allocate<F: FileSystem>(
     owner: &Owner,
 ) -> Result<Vec<Ip>, cni::Error> {
     let allocations = plan_allocations(sets, requested)?;
-    if allocations.iter().any(|allocation| allocation.requested.is_none()) {
+    if allocations.iter().any(|allocation| allocation.choice == Choice::AnyFree) {
         refuse_second_address(store, sets, &allocations, owner)?;
     }
 
     let mut reserved: Vec<Ip> = Vec::with_capacity(allocations.len());
-    for Allocation { index, requested } in allocations {
-        let set = &sets[index];
-        let result = match requested {
-            Some((range, address)) => reserve_requested(store, set, range, address, owner).inspect(|_| {
+    for Allocation { set_index, choice } in allocations {
+        let set = &sets[set_index];
+        let result = match choice {
+            Choice::Requested(range, address) => reserve_requested(store, set, range, address, owner).inspect(|_| {
                 if next_search == NextSearch::AfterRequested && range.contains(address) {
-                    store.set_last_reserved(&store.last_reserved(index), address);
+                    store.set_last_reserved(&store.last_reserved(set_index), address);
                 }
             }),
-            None => reserve_free(store, index, set, preferences, owner),
+            Choice::AnyFree => reserve_free(store, set_index, set, preferences, owner),
         };
         match result {
             Ok((range, address)) => reserved.push(to_ip(&range, address)),
             Err(source) => {
-                let error = cni::Error::from(Error::InSet { index, source: Box::new(source) });
+                let error = cni::Error::from(Error::InSet { set_index, source: Box::new(source) });
                 reserved.iter().for_each(|ip| store.release(ip.address.addr().into(), owner));
                 return Err(if store.errors.is_empty() { error } else { error.with_details(join(&store.errors)) });
             }
@@ -120,20 +123,20 @@ pub(crate) fn allocate<F: FileSystem>(
 fn plan_allocations(sets: &[RangeSet], requested: &[Address]) -> Result<Vec<Allocation>, Error> {
     let mut allocations: Vec<Allocation> = Vec::with_capacity(sets.len());
     for &address in requested {
-        let Some((index, range)) = range::find(sets, address) else {
+        let Some((set_index, range)) = range::find(sets, address) else {
             let subnets: Vec<String> = sets.iter().map(RangeSet::subnets).collect();
             let reason = format!("it is outside of the network's subnet {}", subnets.join(", "));
-            return Err(Error::Refused { address: address.to_string(), reason });
+            return Err(Error::OutsideSubnets { address: address.to_string(), reason });
         };
-        allocations.push(Allocation { index, requested: Some((*range, address)) });
+        allocations.push(Allocation { set_index, choice: Choice::Requested(*range, address) });
     }
 
-    for index in 0..sets.len() {
-        if allocations.iter().all(|allocation| allocation.index != index) {
-            allocations.push(Allocation { index, requested: None });
+    for set_index in 0..sets.len() {
+        if allocations.iter().all(|allocation| allocation.set_index != set_index) {
+            allocations.push(Allocation { set_index, choice: Choice::AnyFree });
         }
     }
-    allocations.sort_by_key(|allocation| allocation.index);
+    allocations.sort_by_key(|allocation| allocation.set_index);
     Ok(allocations)
 }
 
@@ -146,16 +149,15 @@ fn refuse_second_address<F: FileSystem>(
     owner: &Owner,
 ) -> Result<(), Error> {
     let owned = store.owned_by(owner)?;
-    // `legacy` has the reservations in the old format, which names only the container and no interface.
-    let in_sets = owned.exact.iter().chain(&owned.legacy).filter_map(|&address| {
-        let (index, _) = range::find(sets, address)?;
-        allocations.contains(&Allocation { index, requested: None }).then_some((index, address))
+    let in_sets = owned.with_ifname.iter().chain(&owned.without_ifname).filter_map(|&address| {
+        let (set_index, _) = range::find(sets, address)?;
+        allocations.contains(&Allocation { set_index, choice: Choice::AnyFree }).then_some((set_index, address))
     });
-    match in_sets.min_by_key(|(index, _)| *index) {
-        Some((index, address)) => {
+    match in_sets.min_by_key(|(set_index, _)| *set_index) {
+        Some((set_index, address)) => {
             let address = address.to_string();
             let container = owner.container.clone();
-            Err(Error::InSet { index, source: Box::new(Error::Duplicate { address, container }) })
+            Err(Error::InSet { set_index, source: Box::new(Error::Duplicate { address, container }) })
         }
         None => Ok(()),
     }
@@ -170,16 +172,16 @@ fn reserve_requested<F: FileSystem>(
     owner: &Owner,
 ) -> Result<(Range, Address), Error> {
     if let Some(purpose) = range.purpose(address) {
-        return Err(Error::Special { address: address.to_string(), purpose });
+        return Err(Error::Unassignable { address: address.to_string(), purpose });
     }
 
     let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
     // Refuse an address that the host or its router uses without a reservation.
-    if let Some(holder) = store.find_holder()(address.into())? {
+    if let Some(holder) = store.find_lan_user()(address.into())? {
         return Err(taken(holder.to_owned()));
     }
     if !store.reserve(address, owner)? {
-        return Err(taken(store.holder(address)));
+        return Err(taken(store.describe_reservation(address)));
     }
     Ok((range, address))
 }
@@ -191,7 +193,7 @@ fn reserve_requested<F: FileSystem>(
 /// 3. Another container's earlier address, beginning with the address that has been free the longest.
 fn reserve_free<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
-    index: usize,
+    set_index: usize,
     set: &RangeSet,
     preferences: &Preferences,
     owner: &Owner,
@@ -200,7 +202,7 @@ fn reserve_free<F: FileSystem>(
         return Ok(reserved);
     }
     let avoided = preferences.avoided.iter().copied().collect();
-    match reserve_next(store, index, set, &avoided, owner) {
+    match reserve_next(store, set_index, set, &avoided, owner) {
         Err(exhausted @ Error::Exhausted { .. }) => {
             reserve_first(store, set, &preferences.avoided, owner)?.ok_or(exhausted)
         }
@@ -217,7 +219,7 @@ fn reserve_first<F: FileSystem>(
 ) -> Result<Option<(Range, Address)>, Error> {
     for &address in addresses {
         if let Some(range) = set.assignable_range(address)
-            && store.find_holder()(address.into())?.is_none()
+            && store.find_lan_user()(address.into())?.is_none()
             && store.reserve(address, owner)?
         {
             return Ok(Some((range, address)));
@@ -229,14 +231,14 @@ fn reserve_first<F: FileSystem>(
 /// Reserves the next free address after the range set's last reserved address. Skips the `avoided` addresses.
 fn reserve_next<F: FileSystem>(
     store: &mut LockedStore<'_, F>,
-    index: usize,
+    set_index: usize,
     set: &RangeSet,
     avoided: &BTreeSet<Address>,
     owner: &Owner,
 ) -> Result<(Range, Address), Error> {
-    let last = store.last_reserved(index);
+    let last = store.last_reserved(set_index);
     for _ in 0..ATTEMPTS {
-        let free = next_free(set, last.address(), store.find_holder(), |from, to| {
+        let free = next_free(set, last.address(), store.find_lan_user(), |from, to| {
             let mut address = store.index.next_free(from, to)?;
             while avoided.contains(&address) {
                 address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;
@@ -250,7 +252,7 @@ fn reserve_next<F: FileSystem>(
             }
             // The cache of reserved addresses (`store.index`) listed the address as free, but it has a reservation
             // file. Another program has written the file without taking the lock. Rebuild the cache.
-            Some(_) => store.reread()?,
+            Some(_) => store.rebuild_index()?,
             // The range set is full. Release the reservations that predate the boot, and search again.
             None if store.release_old_reservations()? => {}
             None => break,
@@ -259,12 +261,12 @@ fn reserve_next<F: FileSystem>(
     Err(Error::Exhausted { set: set.to_string() })
 }
 
-/// Returns a range set's next free address after `last`. Skips gateways, and addresses that `find_holder` reports as
+/// Returns a range set's next free address after `last`. Skips gateways, and addresses that `find_lan_user` reports as
 /// used. The callback `first_unreserved(from, to)` returns the first unreserved address in `from..=to`.
 pub(crate) fn next_free(
     set: &RangeSet,
     last: Option<Address>,
-    find_holder: FindHolder,
+    find_lan_user: FindLanUser,
     mut first_unreserved: impl FnMut(Address, Address) -> Option<Address>,
 ) -> Result<Option<(Range, Address)>, Error> {
     let mut skipped = 0;
@@ -272,7 +274,7 @@ pub(crate) fn next_free(
         let mut from = Some(part.from);
         while let Some(free) = from.and_then(|from| first_unreserved(from, part.to)) {
             if free != part.range.gateway {
-                if find_holder(free.into())?.is_none() {
+                if find_lan_user(free.into())?.is_none() {
                     return Ok(Some((part.range, free)));
                 }
                 skipped += 1;

@@ -28,9 +28,9 @@ pub(crate) struct Boot {
     pub(crate) id: u128,
     /// Directories that are usually a tmpfs, such as /run.
     ///
-    /// A tmpfs starts empty, so the host booted before its oldest file was created. [`Self::oldest_file_time`] uses the
+    /// A tmpfs starts empty, so the host booted before its oldest file was created. [`Self::stale_cutoff`] uses the
     /// first of these directories that is a tmpfs.
-    directories: &'static [&'static str],
+    tmpfs_directories: &'static [&'static str],
 }
 
 impl Boot {
@@ -40,16 +40,16 @@ impl Boot {
         // reads makes the result too early rather than too late. Reservations older than the boot time are released, so
         // a late result could release a running container's address.
         let now = wall_clock();
-        let time = now.saturating_sub(read(ClockId::CLOCK_BOOTTIME));
+        let time = now.saturating_sub(read_clock(ClockId::CLOCK_BOOTTIME));
         // The oldest file in a tmpfs gives a second estimate of the boot time. /dev is the fallback for running inside
         // a container, where /run may not be a tmpfs.
-        Self { time, id: read_id().unwrap_or_default(), directories: &["/run", "/dev"] }
+        Self { time, id: read_id().unwrap_or_default(), tmpfs_directories: &["/run", "/dev"] }
     }
 
     /// A boot at a given time.
     #[cfg(test)]
     pub(crate) fn at(time: i64) -> Self {
-        Self { time, id: 1, directories: &[] }
+        Self { time, id: 1, tmpfs_directories: &[] }
     }
 
     /// Whether `time`, a boot time that an earlier process has saved, is within one second of this boot's time.
@@ -57,15 +57,15 @@ impl Boot {
         self.time.abs_diff(time) <= BOOT_TIME_TOLERANCE
     }
 
-    /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`). `seen`
-    /// is the wall-clock time at which that process saved them.
+    /// Whether the host has rebooted since an earlier process saved its boot id (`id`) and boot time (`time`).
+    /// `saved_at` is the wall-clock time at which that process saved them.
     ///
     /// A different boot id alone is no proof: an LXC container sees a fake id, while containers nested in it see the
-    /// real id. So the boot time must differ, too, or the wall clock must have gone back to before `seen`. The latter
-    /// detects the reboot of a host whose clock starts from the same date at every boot.
-    pub(crate) fn is_after(&self, id: u128, time: i64, seen: i64) -> bool {
+    /// real id. So the boot time must differ, too, or the wall clock must have gone back to before `saved_at`. The
+    /// latter detects the reboot of a host whose clock starts from the same date at every boot.
+    pub(crate) fn is_after(&self, id: u128, time: i64, saved_at: i64) -> bool {
         let has_other_id = id != 0 && self.id != 0 && id != self.id;
-        has_other_id && (!self.is_at(time) || wall_clock() < seen)
+        has_other_id && (!self.is_at(time) || wall_clock() < saved_at)
     }
 
     /// Returns a cutoff, in nanoseconds since 1970: a file with an earlier modification time predates the boot.
@@ -75,8 +75,8 @@ impl Boot {
     /// that starts empty, so its oldest file shows what the clock read early in this boot.
     ///
     /// This lists a directory, so call it only on the slow path that reads all reservations.
-    pub(crate) fn oldest_file_time(&self) -> i64 {
-        let oldest = self.directories.iter().find_map(|path| oldest_change(Path::new(path)));
+    pub(crate) fn stale_cutoff(&self) -> i64 {
+        let oldest = self.tmpfs_directories.iter().find_map(|path| oldest_ctime(Path::new(path)));
         oldest.map_or(self.time, |time| time.min(self.time)).saturating_sub(TIMESTAMP_TOLERANCE)
     }
 }
@@ -90,7 +90,7 @@ fn read_id() -> Option<u128> {
 
 /// Returns the oldest ctime of the files in `directory`. Returns `None` unless it is a tmpfs, because files on other
 /// file systems may predate the boot.
-fn oldest_change(directory: &Path) -> Option<i64> {
+fn oldest_ctime(directory: &Path) -> Option<i64> {
     if statfs(directory).ok()?.filesystem_type() != TMPFS_MAGIC {
         return None;
     }
@@ -102,10 +102,10 @@ fn oldest_change(directory: &Path) -> Option<i64> {
 
 /// Returns the wall-clock time, in nanoseconds since 1970.
 pub(crate) fn wall_clock() -> i64 {
-    read(ClockId::CLOCK_REALTIME)
+    read_clock(ClockId::CLOCK_REALTIME)
 }
 
-fn read(clock: ClockId) -> i64 {
+fn read_clock(clock: ClockId) -> i64 {
     // Cannot fail: every supported kernel has `CLOCK_REALTIME` and `CLOCK_BOOTTIME`.
     clock_gettime(clock).map_or(0, |time| time.num_nanoseconds())
 }
@@ -128,12 +128,12 @@ mod tests {
         assert!((boot.time / 1_000_000_000 - btime).abs() <= 1, "{} {btime}", boot.time);
         assert!(boot.is_at(Boot::of_this_host().time));
         assert!(!boot.is_at(boot.time - 2_000_000_000));
-        assert!(boot.oldest_file_time() <= boot.time - TIMESTAMP_TOLERANCE);
+        assert!(boot.stale_cutoff() <= boot.time - TIMESTAMP_TOLERANCE);
     }
 
     #[test]
     fn only_the_files_of_a_tmpfs_are_from_this_boot() {
-        assert_eq!(oldest_change(Path::new("/proc")), None);
-        assert_eq!(oldest_change(Path::new("/nonexistent")), None);
+        assert_eq!(oldest_ctime(Path::new("/proc")), None);
+        assert_eq!(oldest_ctime(Path::new("/nonexistent")), None);
     }
 }

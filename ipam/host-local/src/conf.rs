@@ -9,7 +9,7 @@ use crate::OCCUPIED;
 use crate::address::Address;
 use crate::allocate::NextSearch;
 use crate::range::{RangeConf, RangeSet, overlapping};
-use crate::store::{FindHolder, Paths};
+use crate::store::{FindLanUser, Paths};
 
 /// The default of `dataDir`, as in the reference plugin.
 pub(crate) const DATA_DIR: &str = "/var/lib/cni/networks";
@@ -27,11 +27,11 @@ pub(crate) struct Conf {
     pub(crate) requested: Vec<Address>,
     /// Where the search for a free address continues after ADD has reserved a static address.
     ///
-    /// By default, it continues after the static address. With the configuration key `KEEP_NEXT_ADDRESS`, which cnm's
-    /// podman and Docker drivers set, the position does not change.
+    /// By default, it continues after the static address. With the configuration key `cnm.dev/keep-next-address`, which
+    /// cnm's podman and Docker drivers set, the position does not change.
     pub(crate) next_search: NextSearch,
     /// Detects addresses that are in use without a reservation, for example by the host or its router.
-    pub(crate) find_holder: FindHolder,
+    pub(crate) find_lan_user: FindLanUser,
 }
 
 impl Conf {
@@ -72,7 +72,7 @@ impl Conf {
             } else {
                 NextSearch::AfterRequested
             },
-            find_holder: if is_on_lan(&request.conf())? { plugin::find_holder } else { |_| Ok(None) },
+            find_lan_user: if is_on_lan(&request.conf())? { plugin::find_holder } else { |_| Ok(None) },
         })
     }
 }

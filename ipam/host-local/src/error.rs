@@ -26,9 +26,9 @@ pub(crate) enum Error {
     #[error("no IP addresses available in range set: {set}")]
     Exhausted { set: String },
     #[error("requested ip {address} is subnet's {purpose}")]
-    Special { address: String, purpose: &'static str },
+    Unassignable { address: String, purpose: &'static str },
     #[error("failed to allocate all requested IPs: {address}: {reason}")]
-    Refused { address: String, reason: String },
+    OutsideSubnets { address: String, reason: String },
     #[error("requested IP address {address} is not available in range set {set}: {holder} has it")]
     Taken { address: String, set: String, holder: String },
     /// Asking the kernel whether the host uses an address has failed.
@@ -38,8 +38,8 @@ pub(crate) enum Error {
     Io { action: &'static str, path: String, source: io::Error },
     #[error("{path}: {reason}")]
     Broken { path: String, reason: &'static str },
-    #[error("failed to allocate for range {index}: {source}")]
-    InSet { index: usize, source: Box<Error> },
+    #[error("failed to allocate for range {set_index}: {source}")]
+    InSet { set_index: usize, source: Box<Error> },
 }
 
 impl Error {
@@ -63,7 +63,7 @@ impl Error {
             Self::Duplicate { .. } => DUPLICATE,
             // A retry can succeed, because addresses become free when other containers are deleted.
             Self::Exhausted { .. } => Code::TryAgain,
-            Self::Special { .. } | Self::Refused { .. } => OUT_OF_RANGE,
+            Self::Unassignable { .. } | Self::OutsideSubnets { .. } => OUT_OF_RANGE,
             Self::Taken { .. } => OCCUPIED,
             Self::Kernel(error) => error.code,
             Self::Io { .. } => Code::Io,

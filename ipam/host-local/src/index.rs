@@ -30,7 +30,7 @@ use crate::file_system::{FileSystem, Stat};
 use crate::owner::Reservation;
 
 /// The magic number of the index file. Change it whenever the format changes.
-const VERSION: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
+const MAGIC: u128 = u64::from_le_bytes(*b"cnmIPA\0\x02") as u128;
 
 /// The size of a page in the index file. A page has 127 entries and a checksum.
 const PAGE_SIZE: usize = 4096;
@@ -65,25 +65,32 @@ pub(crate) struct Index<'a, F> {
     pages: BTreeMap<u64, Vec<Entry>>,
     page_count: u64,
     /// When the index was last rebuilt from the files, in nanoseconds since 1970.
-    pub(crate) built: i64,
+    pub(crate) built_at: i64,
     /// The oldest modification time among the containers' reservation files, as of the last rebuild of the index.
-    pub(crate) oldest: i64,
+    pub(crate) oldest_mtime: i64,
     /// Whether the index has changes that are not in its file yet.
     pub(crate) is_changed: bool,
     /// Whether the index may be wrong. A damaged index is not written, so that the next process rebuilds it.
     pub(crate) is_damaged: bool,
 }
 
+/// An index that was written before the last boot.
+pub(crate) struct EarlierIndex<'a, F> {
+    pub(crate) index: Index<'a, F>,
+    /// Whether the reservation directory is as it was when the index was written.
+    pub(crate) is_directory_unchanged: bool,
+}
+
 impl<'a, F: FileSystem> Index<'a, F> {
-    /// Builds an index from each reserved address and the content of its file. `oldest` is the oldest modification time
-    /// among the containers' reservation files.
-    pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest: i64) -> Self {
+    /// Builds an index from each reserved address and the content of its file. `oldest_mtime` is the oldest
+    /// modification time among the containers' reservation files.
+    pub(crate) fn new(files: &'a F, reservations: &[(Address, String)], oldest_mtime: i64) -> Self {
         // Plan about 16 reservations per page, which leaves room for later reservations.
         let page_count = (reservations.len() as u64 / 16).next_power_of_two().max(16);
         let pages = BTreeMap::new();
-        let built = wall_clock();
+        let built_at = wall_clock();
         let mut index =
-            Self { files, file: None, pages, page_count, built, oldest, is_changed: true, is_damaged: false };
+            Self { files, file: None, pages, page_count, built_at, oldest_mtime, is_changed: true, is_damaged: false };
         // Always write the last page, which sets the file's length. Unwritten pages are holes, and read as empty.
         index.pages.insert(page_count, Vec::new());
         reservations.iter().for_each(|(address, content)| index.insert(*address, content));
@@ -96,16 +103,20 @@ impl<'a, F: FileSystem> Index<'a, F> {
         (header.directory == *directory && boot.is_at(header.boot_time) && !header.is_before(boot)).then_some(index)
     }
 
-    /// Opens the index if it was written before the last boot. The `bool` is true if `directory` has not changed since
-    /// the index was written.
-    pub(crate) fn open_earlier(files: &'a F, path: &Path, directory: &Stat, boot: &Boot) -> Option<(Self, bool)> {
+    /// Opens the index if it was written before the last boot.
+    pub(crate) fn open_from_earlier_boot(
+        files: &'a F,
+        path: &Path,
+        directory: &Stat,
+        boot: &Boot,
+    ) -> Option<EarlierIndex<'a, F>> {
         let (index, header) = Self::read(files, path, directory)?;
-        header.is_before(boot).then_some((index, header.directory == *directory))
+        header.is_before(boot).then_some(EarlierIndex { index, is_directory_unchanged: header.directory == *directory })
     }
 
     fn read(files: &'a F, path: &Path, directory: &Stat) -> Option<(Self, Header)> {
         let file = files.open_to_update(path).ok()?;
-        let [[device, inode], [modified, booted], [oldest, built], [VERSION, page_count], ref rest @ ..] =
+        let [[device, inode], [modified, booted], [oldest_mtime, built_at], [MAGIC, page_count], ref rest @ ..] =
             read_page(files, &file, 0)?[..]
         else {
             return None;
@@ -122,8 +133,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
             file: Some(file),
             pages: BTreeMap::new(),
             page_count: page_count as u64,
-            built: built as i64,
-            oldest: oldest as i64,
+            built_at: built_at as i64,
+            oldest_mtime: oldest_mtime as i64,
             is_changed: false,
             is_damaged: false,
         };
@@ -145,8 +156,8 @@ impl<'a, F: FileSystem> Index<'a, F> {
         let header = [
             [directory.device.into(), directory.inode.into()],
             [directory.modified as u128, boot.time as u128],
-            [self.oldest as u128, self.built as u128],
-            [VERSION, self.page_count.into()],
+            [self.oldest_mtime as u128, self.built_at as u128],
+            [MAGIC, self.page_count.into()],
             // The 0 is padding. It must come first, because an entry whose second number is 0 counts as unused.
             [0, boot.id],
         ];
@@ -154,7 +165,7 @@ impl<'a, F: FileSystem> Index<'a, F> {
     }
 
     /// Whether this process has rebuilt the index from the reservation files, instead of opening the index file.
-    pub(crate) fn is_new(&self) -> bool {
+    pub(crate) fn is_rebuilt(&self) -> bool {
         self.file.is_none()
     }
 
@@ -294,7 +305,7 @@ mod tests {
         index.write(&path, &directory, &boot).expect("written");
         let open = |directory, boot| Index::open(&HostFiles, &path, &directory, &boot);
         let mut same = open(directory, boot).expect("the same directory");
-        assert_eq!((same.oldest, same.find("a"), same.find("b")), (4, vec![address], vec![]));
+        assert_eq!((same.oldest_mtime, same.find("a"), same.find("b")), (4, vec![address], vec![]));
         assert!(open(Stat { modified: 4, ..directory }, boot).is_none());
         assert!(open(Stat { inode: 9, ..directory }, boot).is_none());
         assert!(open(Stat { device: 9, ..directory }, boot).is_none());

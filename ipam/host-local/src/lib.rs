@@ -133,9 +133,7 @@ fn add_with(
     reserve: impl FnOnce(&mut LockedStore<'_, HostFiles>, &Conf, &Owner) -> Result<Vec<Ip>, Error>,
 ) -> Result<AddResult, Error> {
     let conf = Conf::parse(request)?;
-    // `find_holder` detects addresses that are in use without a reservation, for example by the host's router. It is
-    // unrelated to `Holders`, the record of which container had each address last.
-    let store = Store { find_holder: conf.find_holder, ..open(request)? };
+    let store = Store { find_lan_user: conf.find_lan_user, ..open(request)? };
     let dns = match &conf.resolv_conf {
         Some(path) => resolv_conf::read(path)?,
         None => Dns::default(),
@@ -202,9 +200,8 @@ impl Plugin for HostLocal {
         let Some(mut store) = store.lock_existing()? else { return Ok(()) };
         let owner = Owner::new(&request.container_id, &request.ifname);
         let owned = store.owned_by(&owner)?;
-        // `exact` reservations name the container and this interface. `legacy` reservations name only the container, as
-        // the reference plugin wrote them before version 0.7.
-        let addresses = if owned.exact.is_empty() { owned.legacy } else { owned.exact };
+        // Before version 0.7, the reference plugin wrote reservations without an interface name.
+        let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
         if has_stable_addresses(request) && !addresses.is_empty() {
             let identity = Identity::of_request(request);
             let mut holders = Holders::read(&mut store);
@@ -225,7 +222,7 @@ impl Plugin for HostLocal {
         let store = open(request)?;
         let mut store = store.lock_existing()?.ok_or_else(missing)?;
         let owned = store.owned_by(&Owner::new(&request.container_id, &request.ifname))?;
-        let addresses = [owned.exact, owned.legacy].concat();
+        let addresses = [owned.with_ifname, owned.without_ifname].concat();
         if addresses.is_empty() {
             combine(&store.errors)?;
             return Err(missing());
@@ -251,13 +248,16 @@ impl Plugin for HostLocal {
         let owner = Owner::new(&request.container_id, &request.ifname);
         let mut store = store.lock()?;
         let owned = store.owned_by(&owner)?;
-        let owned = [owned.exact, owned.legacy].concat();
+        let owned = [owned.with_ifname, owned.without_ifname].concat();
 
         for ip in request.prev_result()?.unwrap_or_default().ips {
             let address = Address::from(ip.address.addr());
             let is_missing = range::find(&conf.sets, address).is_some() && !owned.contains(&address);
             if is_missing && !store.reserve(address, &owner)? {
-                let msg = format!("the address {address} cannot be reserved again: {} has it", store.holder(address));
+                let msg = format!(
+                    "the address {address} cannot be reserved again: {} has it",
+                    store.describe_reservation(address)
+                );
                 return Err(Error::new(Code::TryAgain, msg).with_details(
                     "restart or reconnect the container that is being repaired, to give it a new address",
                 ));
@@ -286,7 +286,7 @@ impl Plugin for HostLocal {
 
     fn status(&self, request: &Request) -> Result<(), Error> {
         let conf = Conf::parse(request)?;
-        let store = Store { find_holder: conf.find_holder, ..open(request)? };
+        let store = Store { find_lan_user: conf.find_lan_user, ..open(request)? };
         // Report an exhausted range only if the caller asks for all problems, as `cnm status` does. For runtimes, a
         // failed STATUS would do harm: Nomad would skip DEL, and containerd would report the node as not ready.
         let sets = if request.asks_for_all_problems() { &conf.sets[..] } else { &[] };
@@ -298,14 +298,14 @@ impl Plugin for HostLocal {
 
 /// Returns the `Store` with the address reservations of a CNI request's network.
 fn open(request: &Request) -> Result<Store<HostFiles>, Error> {
-    // `find_holder` detects addresses that are in use without a reservation. Only ADD and STATUS replace this stub.
-    Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
+    // `find_lan_user` detects addresses that are in use without a reservation. Only ADD and STATUS replace this stub.
+    Ok(Store { files: HostFiles, paths: paths(request)?, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
 }
 
 /// Opens a network's store in the default `dataDir`. Returns `None` if the network's name is invalid.
 fn open_default(network: &str) -> Option<Store<HostFiles>> {
     let paths = Paths::new(Path::new(DATA_DIR), network)?;
-    Some(Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_holder: |_| Ok(None) })
+    Some(Store { files: HostFiles, paths, boot: Boot::of_this_host(), find_lan_user: |_| Ok(None) })
 }
 
 /// Returns all errors as one, or success if there are none.

@@ -13,20 +13,23 @@ use crate::error::Error;
 use crate::file_system::{FileSystem, Stat};
 use crate::index::Index;
 use crate::owner::{Owner, Reservation};
-use crate::store::{FindHolder, Store};
+use crate::store::{FindLanUser, Store};
 
 /// While a range is exhausted, ADD reads all reservation files again to look for a free address. This is the minimum
 /// time between two such scans, in nanoseconds.
 const REREAD_INTERVAL: u64 = 60_000_000_000;
 
+/// How often a call takes the lock if another program keeps deleting the lock file.
+const MAX_LOCK_ATTEMPTS: usize = 100;
+
 /// The addresses that are reserved for one container interface.
 #[derive(Debug, Default)]
 pub(crate) struct OwnedAddresses {
     /// The addresses whose reservation file has both the container id and the interface name.
-    pub(crate) exact: Vec<Address>,
+    pub(crate) with_ifname: Vec<Address>,
     /// The addresses whose reservation file has only the container id, as the reference plugin wrote it before version
     /// 0.7.
-    pub(crate) legacy: Vec<Address>,
+    pub(crate) without_ifname: Vec<Address>,
 }
 
 /// A network's address reservations, while this process holds the network's lock. Dropping the value saves the index
@@ -55,19 +58,19 @@ impl<F: FileSystem> Store<F> {
     /// The last two cases are needed if the clock went back at boot, which makes old files look new.
     fn release_earlier_boot(&self, directory: &Stat) -> Result<(Index<'_, F>, Vec<Error>), Error> {
         let Self { files, paths, boot, .. } = self;
-        let oldest = boot.oldest_file_time();
+        let cutoff = boot.stale_cutoff();
         let now = wall_clock();
-        let mut earlier = Index::open_earlier(files, &paths.index, directory, boot);
+        let mut earlier = Index::open_from_earlier_boot(files, &paths.index, directory, boot);
         self.retain(&mut |reservation, modified| {
             // Returning true keeps the file.
             let Reservation::Container { id, .. } = reservation else { return true };
-            let is_earlier = modified < oldest
-                || earlier.as_mut().is_some_and(|(index, is_unchanged)| {
-                    *is_unchanged || (modified > now && !index.find(id).is_empty())
+            let predates_boot = modified < cutoff
+                || earlier.as_mut().is_some_and(|earlier| {
+                    earlier.is_directory_unchanged || (modified > now && !earlier.index.find(id).is_empty())
                 });
             // Keep an old file without an interface name: an administrator may have written it to block the address.
             // When the range runs out of addresses, `release_old_reservations` deletes such a file.
-            !is_earlier || !reservation.has_interface()
+            !predates_boot || !reservation.has_interface()
         })
     }
 
@@ -87,7 +90,7 @@ impl<F: FileSystem> Store<F> {
     pub(crate) fn lock_existing(&self) -> Result<Option<LockedStore<'_, F>>, Error> {
         let path = &self.paths.lock;
         let failed = |source| Error::io("lock", path, source);
-        for _ in 0..100 {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
             let lock = match self.files.open_lock(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 opened => opened.map_err(|source| Error::io("open", path, source))?,
@@ -113,7 +116,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             None => {
                 // Delete the temporary file that a killed process may have left. The file can exist only if the index
                 // is outdated, because creating a file in the directory invalidates the index.
-                let _missing = files.delete(&paths.unfinished);
+                let _missing = files.delete(&paths.temporary);
                 store.release_earlier_boot(&directory)?
             }
         };
@@ -125,7 +128,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     pub(crate) fn owned_by(&mut self, owner: &Owner) -> Result<OwnedAddresses, Error> {
         loop {
             let mut owned = OwnedAddresses::default();
-            let mut is_wrong = false;
+            let mut contradicts_index = false;
             for address in self.index.find(&owner.container) {
                 let content = match self.store.read(address) {
                     Ok(content) => content.unwrap_or_default(),
@@ -135,31 +138,31 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
                     }
                 };
                 match Reservation::parse(&content) {
-                    Reservation::Container { id, .. } if id != owner.container => is_wrong = true,
-                    Reservation::Container { ifname: "", .. } => owned.legacy.push(address),
-                    Reservation::Container { ifname, .. } if ifname == owner.ifname => owned.exact.push(address),
+                    Reservation::Container { id, .. } if id != owner.container => contradicts_index = true,
+                    Reservation::Container { ifname: "", .. } => owned.without_ifname.push(address),
+                    Reservation::Container { ifname, .. } if ifname == owner.ifname => owned.with_ifname.push(address),
                     // The address belongs to another interface of the same container.
                     Reservation::Container { .. } => {}
-                    Reservation::Incomplete | Reservation::Other => is_wrong = true,
+                    Reservation::Incomplete | Reservation::Other => contradicts_index = true,
                 }
             }
             // If the index (the cache) contradicts a reservation file or is damaged, rebuild it once and retry. A
             // contradiction arises when another program overwrites a file: that leaves the directory's modification
             // time unchanged, so the index still looks valid.
-            if self.index.is_new() || !(is_wrong || self.index.is_damaged) {
+            if self.index.is_rebuilt() || !(contradicts_index || self.index.is_damaged) {
                 return Ok(owned);
             }
-            self.reread()?;
+            self.rebuild_index()?;
         }
     }
 
     /// Returns the function that detects addresses that are in use without a reservation.
-    pub(crate) fn find_holder(&self) -> FindHolder {
-        self.store.find_holder
+    pub(crate) fn find_lan_user(&self) -> FindLanUser {
+        self.store.find_lan_user
     }
 
     /// Describes who has reserved an address, for an error message.
-    pub(crate) fn holder(&self, address: Address) -> String {
+    pub(crate) fn describe_reservation(&self, address: Address) -> String {
         let content = self.store.read(address).ok().flatten().unwrap_or_default();
         match Reservation::parse(&content) {
             Reservation::Container { id, .. } => format!("container {id}"),
@@ -193,7 +196,7 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     }
 
     /// Rebuilds the index from the reservation files.
-    pub(crate) fn reread(&mut self) -> Result<(), Error> {
+    pub(crate) fn rebuild_index(&mut self) -> Result<(), Error> {
         self.retain(&mut |_, _| true)
     }
 
@@ -210,12 +213,12 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Skips this scan and returns `false` if the previous scan was less than a minute ago and left no reservation from
     /// before the boot.
     pub(crate) fn release_old_reservations(&mut self) -> Result<bool, Error> {
-        let boot = self.store.boot.oldest_file_time();
-        if self.index.oldest >= boot && wall_clock().abs_diff(self.index.built) < REREAD_INTERVAL {
+        let cutoff = self.store.boot.stale_cutoff();
+        if self.index.oldest_mtime >= cutoff && wall_clock().abs_diff(self.index.built_at) < REREAD_INTERVAL {
             return Ok(false);
         }
         // `Other` is a file that names no container, such as an administrator's note. It is never released.
-        self.retain(&mut |reservation, modified| modified >= boot || reservation == Reservation::Other)?;
+        self.retain(&mut |reservation, modified| modified >= cutoff || reservation == Reservation::Other)?;
         Ok(true)
     }
 
@@ -260,9 +263,9 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     /// Replaces a file atomically, so that a killed process never leaves a partial file.
     fn replace(&self, path: &Path, content: &str) -> io::Result<()> {
         let Store { files, paths, .. } = self.store;
-        let file = files.create(&paths.unfinished)?;
-        files.write(&file, content.as_bytes()).and_then(|()| files.rename(&paths.unfinished, path)).inspect_err(|_| {
-            let _unfinished = files.delete(&paths.unfinished);
+        let file = files.create(&paths.temporary)?;
+        files.write(&file, content.as_bytes()).and_then(|()| files.rename(&paths.temporary, path)).inspect_err(|_| {
+            let _unfinished = files.delete(&paths.temporary);
         })
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         return Ok(());
     }
 
-    let Store { files, paths, boot, find_holder } = store;
+    let Store { files, paths, boot, find_lan_user } = store;
     // Read the index (the cache of reserved addresses) only if the network's lock is free. A process that holds the
     // lock may be writing the index.
     let lock = files.open(&paths.lock).ok().filter(|lock| lock.try_lock_shared().is_ok());
@@ -29,13 +29,15 @@ pub(crate) fn status<F: FileSystem>(store: &Store<F>, sets: &[RangeSet]) -> Resu
         // Build the index, the cache of reserved addresses, in memory from the files. The callback keeps every file.
         None => store.retain(&mut |_, _| true)?.0,
     };
-    let is_rebooted =
-        || directory.is_some_and(|directory| Index::open_earlier(files, &paths.index, &directory, boot).is_some());
+    let index_predates_boot = || {
+        directory
+            .is_some_and(|directory| Index::open_from_earlier_boot(files, &paths.index, &directory, boot).is_some())
+    };
     for set in sets {
-        let free = next_free(set, None, *find_holder, |from, to| index.next_free(from, to))?;
+        let free = next_free(set, None, *find_lan_user, |from, to| index.next_free(from, to))?;
         // Do not report a full range if there are reservations from before the last boot, because the next ADD releases
-        // them. They exist if the index file (`is_rebooted`) or the oldest reservation file predates the boot.
-        if free.is_none() && !is_rebooted() && index.oldest >= boot.oldest_file_time() {
+        // them. They exist if the index file or the oldest reservation file predates the boot.
+        if free.is_none() && !index_predates_boot() && index.oldest_mtime >= boot.stale_cutoff() {
             return Err(Error::Exhausted { set: set.to_string() });
         }
     }

@@ -35,7 +35,7 @@ pub(crate) struct Paths {
     /// The file that says which container had each address last.
     pub(crate) holders: PathBuf,
     /// The temporary file for atomic writes: new content is written here, and the file is then renamed to its target.
-    pub(crate) unfinished: PathBuf,
+    pub(crate) temporary: PathBuf,
 }
 
 impl Paths {
@@ -52,7 +52,7 @@ impl Paths {
             lock: directory.join("lock"),
             index: data_dir.join(format!(".{network}.idx")),
             holders: data_dir.join(format!(".{network}.ips")),
-            unfinished: directory.join(".new"),
+            temporary: directory.join(".new"),
             directory,
         })
     }
@@ -70,7 +70,7 @@ impl Paths {
 
 /// A function that tells whether a machine uses an address without having reserved it. It returns the machine, such as
 /// `the host` or `the host's router`, or `None` if no such machine is known.
-pub(crate) type FindHolder = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
+pub(crate) type FindLanUser = fn(IpAddr) -> Result<Option<&'static str>, cni::Error>;
 
 /// The reservations of a network.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct Store<F> {
     pub(crate) files: F,
     pub(crate) paths: Paths,
     pub(crate) boot: Boot,
-    pub(crate) find_holder: FindHolder,
+    pub(crate) find_lan_user: FindLanUser,
 }
 
 impl<F: FileSystem> Store<F> {

@@ -39,7 +39,7 @@ fn del<F: FileSystem>(store: &Store<F>, container: &str) -> Result<(), cni::Erro
     let Some(mut store) = store.lock_existing()? else { return Ok(()) };
     let owner = Owner::new(container, "eth0");
     let owned = store.owned_by(&owner)?;
-    owned.exact.into_iter().for_each(|address| store.release(address, &owner));
+    owned.with_ifname.into_iter().for_each(|address| store.release(address, &owner));
     crate::combine(&store.errors)
 }
 
@@ -97,7 +97,7 @@ fn assert_usable(data: &Path, context: &str) {
     assert!(add(&store, "surplus").is_err(), "{context}: more addresses than there are");
     assert!(is_index_used(data), "{context}: the index is not used");
     assert_eq!(reservations(data).len(), 10, "{context}");
-    assert!(!store.paths.unfinished.exists(), "{context}: an unfinished file is left");
+    assert!(!store.paths.temporary.exists(), "{context}: an unfinished file is left");
 }
 
 /// Runs `act` with a fault at its first system call, at its second, and so on until it makes no more calls. Does so for

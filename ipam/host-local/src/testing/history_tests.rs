@@ -128,8 +128,8 @@ impl Model {
 
     fn del(&mut self, container: u8) {
         let owner = owner(container);
-        let exact = self.owned_by(&owner.content());
-        let gone = if exact.is_empty() { self.owned_by(&owner.container) } else { exact };
+        let with_ifname = self.owned_by(&owner.content());
+        let gone = if with_ifname.is_empty() { self.owned_by(&owner.container) } else { with_ifname };
         self.files.retain(|address, _| !gone.contains(address));
     }
 
@@ -173,7 +173,7 @@ fn run_step(data: &Path, model: &mut Model, step: &Step) -> Result<(), TestCaseE
             model.del(*container);
             if let Some(mut store) = store.lock_existing().expect("a store") {
                 let owned = store.owned_by(&owner(*container)).expect("readable");
-                let addresses = if owned.exact.is_empty() { owned.legacy } else { owned.exact };
+                let addresses = if owned.with_ifname.is_empty() { owned.without_ifname } else { owned.with_ifname };
                 addresses.into_iter().for_each(|address| store.release(address, &owner(*container)));
             }
         }
