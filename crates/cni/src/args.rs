@@ -19,7 +19,7 @@ impl CniArgs {
     /// skipped; libcni reports them as errors.
     ///
     /// # Errors
-    /// Code 4 (the reference plugins use 999 with the same text) in these cases:
+    /// `Code::InvalidEnvironment` (the reference plugins use `Code::Internal` with the same text) in these cases:
     ///
     /// - A pair does not have exactly one `=`.
     /// - The value of `IgnoreUnknown` is not a boolean.

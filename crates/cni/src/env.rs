@@ -23,7 +23,8 @@ pub(crate) struct Environment {
 /// Reads the environment of a call. `command` is the value of `CNI_COMMAND` and not empty.
 ///
 /// # Errors
-/// Code 4 for the first invalid variable. If none is invalid, code 4 with a list of all that are missing.
+/// `Code::InvalidEnvironment` for the first invalid variable. If none is invalid, `Code::InvalidEnvironment` with a
+/// list of all that are missing.
 pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, Error> {
     let text = |name: &str| variable(name).unwrap_or_default();
     let command = Command::from_text(command).ok_or_else(|| command.to_owned());

@@ -94,19 +94,19 @@ impl Error {
         Self { code, msg: msg.into(), details: String::new() }
     }
 
-    /// Creates an error with code 7: the network configuration is invalid.
+    /// Creates an error with `Code::InvalidConfig`: the network configuration is invalid.
     #[must_use]
     pub fn config(msg: impl Into<String>) -> Self {
         Self::new(Code::InvalidConfig, msg)
     }
 
-    /// Creates an error with code 999, for failures that have no code of their own.
+    /// Creates an error with `Code::Internal`, for failures that have no code of their own.
     #[must_use]
     pub fn internal(msg: impl Into<String>) -> Self {
         Self::new(Code::Internal, msg)
     }
 
-    /// Creates the error `cannot VERB PATH: CAUSE` with code 5, for a failed operation on a file.
+    /// Creates the error `cannot VERB PATH: CAUSE` with `Code::Io`, for a failed operation on a file.
     #[must_use]
     pub fn io(verb: &str, path: impl AsRef<Path>, cause: impl fmt::Display) -> Self {
         Self::new(Code::Io, format!("cannot {verb} {}: {cause}", path.as_ref().display()))

@@ -29,7 +29,7 @@ impl Error {
     /// `exit status 1` or `signal: killed`.
     ///
     /// If stdout does not contain an error with a message, returns the error that libcni reports in that case, with
-    /// code 0.
+    /// the error code 0, which libcni uses for an unknown error.
     #[must_use]
     pub fn from_delegate(stdout: &[u8], stderr: &[u8], ended: impl Display) -> Self {
         let unknown = |msg: String| Self::new(Code::Other(0), msg);

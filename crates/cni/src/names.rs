@@ -16,7 +16,7 @@ fn is_identifier(text: &str) -> bool {
 /// Checks that `id` is a valid container id. Its length is not limited.
 ///
 /// # Errors
-/// Code 4 if the id is invalid. The details contain the id.
+/// `Code::InvalidEnvironment` if the id is invalid. The details contain the id.
 pub fn validate_container_id(id: &str) -> Result<(), Error> {
     if is_identifier(id) {
         return Ok(());
@@ -27,7 +27,7 @@ pub fn validate_container_id(id: &str) -> Result<(), Error> {
 /// Checks that `name` is a valid network name.
 ///
 /// # Errors
-/// Code 7 if the name is empty or has invalid characters.
+/// `Code::InvalidConfig` if the name is empty or has invalid characters.
 pub fn validate_network_name(name: &str) -> Result<(), Error> {
     if name.is_empty() {
         return Err(Error::config("missing network name"));
@@ -44,7 +44,7 @@ pub fn validate_network_name(name: &str) -> Result<(), Error> {
 /// interface.
 ///
 /// # Errors
-/// Code 4 if the name is invalid.
+/// `Code::InvalidEnvironment` if the name is invalid.
 pub fn validate_ifname(name: &str) -> Result<(), Error> {
     let refuse = |msg: &str| Err(Error::new(Code::InvalidEnvironment, msg));
     if name.is_empty() {

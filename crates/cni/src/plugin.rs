@@ -172,6 +172,6 @@ pub trait Plugin {
     /// STATUS: checks whether the plugin can attach containers now.
     ///
     /// # Errors
-    /// Code 50 or 51, with what is missing and how to fix it.
+    /// `Code::NotAvailable` or `Code::LimitedConnectivity`, with what is missing and how to fix it.
     fn status(&self, request: &Request) -> Result<(), Error>;
 }

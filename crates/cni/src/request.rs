@@ -32,7 +32,7 @@ impl Request {
     /// Parses `CNI_ARGS` for a plugin that supports the keys `known`.
     ///
     /// # Errors
-    /// Code 4 if the text is malformed, or has unknown keys without `IgnoreUnknown=1`.
+    /// `Code::InvalidEnvironment` if the text is malformed, or has unknown keys without `IgnoreUnknown=1`.
     pub fn cni_args(&self, known: &[&str]) -> Result<CniArgs, Error> {
         CniArgs::parse(&self.args, known)
     }
@@ -40,7 +40,7 @@ impl Request {
     /// Returns `prevResult`, the result of the previous plugin in the list, or `None` if it is missing.
     ///
     /// # Errors
-    /// Code 6 or 7 if it is not a valid result.
+    /// `Code::Decoding` or `Code::InvalidConfig` if it is not a valid result.
     pub fn prev_result(&self) -> Result<Option<AddResult>, Error> {
         self.conf().object("prevResult")?.map(|node| AddResult::parse(&node, self.version)).transpose()
     }
@@ -48,7 +48,7 @@ impl Request {
     /// Returns `runtimeConfig`, the capability arguments of the container runtime, or `None` if it is missing.
     ///
     /// # Errors
-    /// Code 6 if it is not an object.
+    /// `Code::Decoding` if it is not an object.
     pub fn runtime_config(&self) -> Result<Option<Node<'_>>, Error> {
         self.conf().object("runtimeConfig")
     }
@@ -56,7 +56,7 @@ impl Request {
     /// Returns the configuration's object `args.cni`, or `None` if it is missing.
     ///
     /// # Errors
-    /// Code 6 if `args` or `args.cni` is not an object.
+    /// `Code::Decoding` if `args` or `args.cni` is not an object.
     pub fn args_cni(&self) -> Result<Option<Node<'_>>, Error> {
         self.conf().object("args")?.map_or(Ok(None), |args| args.object("cni"))
     }
@@ -64,7 +64,7 @@ impl Request {
     /// Returns the configuration's object `ipam`, or `None` if it is missing. An empty object is `Some`.
     ///
     /// # Errors
-    /// Code 6 if it is not an object.
+    /// `Code::Decoding` if it is not an object.
     pub fn ipam(&self) -> Result<Option<Node<'_>>, Error> {
         self.conf().object("ipam")
     }
@@ -73,7 +73,7 @@ impl Request {
     /// IP address.
     ///
     /// # Errors
-    /// Code 6 if `ipam` is not an object or `type` is not a string.
+    /// `Code::Decoding` if `ipam` is not an object or `type` is not a string.
     pub fn ipam_type(&self) -> Result<Option<&str>, Error> {
         self.ipam()?.map_or(Ok(None), |ipam| ipam.text("type"))
     }
@@ -82,7 +82,7 @@ impl Request {
     /// `runtimeConfig.ips`.
     ///
     /// # Errors
-    /// Code 4, 6 or 7 if a requested value is not an IP address.
+    /// `Code::InvalidEnvironment`, `Code::Decoding` or `Code::InvalidConfig` if a requested value is not an IP address.
     pub fn requested_addresses(&self) -> Result<Vec<IpAddr>, Error> {
         let mut addresses = Vec::new();
         let arguments = self.cni_args(&["IP"])?;
@@ -105,7 +105,7 @@ impl Request {
     /// Returns the configuration's `dns` settings, which are empty if the key is missing.
     ///
     /// # Errors
-    /// Code 6 if a value has the wrong type.
+    /// `Code::Decoding` if a value has the wrong type.
     pub fn dns(&self) -> Result<Dns, Error> {
         Dns::parse(&self.conf())
     }
@@ -114,7 +114,7 @@ impl Request {
     /// nothing. An explicit empty list counts as set, as in the reference plugins.
     ///
     /// # Errors
-    /// Code 6 if a value has the wrong type.
+    /// `Code::Decoding` if a value has the wrong type.
     pub fn dns_override(&self) -> Result<Option<Dns>, Error> {
         let conf = self.conf();
         let dns = self.dns()?;
@@ -152,7 +152,8 @@ impl Request {
     /// if the first one is missing.
     ///
     /// # Errors
-    /// Code 6 or 7 if any entry is invalid. Skipping it would make GC remove an attachment that is in use.
+    /// `Code::Decoding` or `Code::InvalidConfig` if any entry is invalid. Skipping it would make GC remove an
+    /// attachment that is in use.
     pub fn valid_attachments(&self) -> Result<Vec<Attachment>, Error> {
         let root = self.conf();
         let entries = match root.get("cni.dev/valid-attachments")? {

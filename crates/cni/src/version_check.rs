@@ -9,8 +9,8 @@ use crate::{Code, Command, Error, Version};
 /// Returns the version of a call. `text` is the `cniVersion` of the configuration, or empty if it has none.
 ///
 /// # Errors
-/// Code 1 if this version does not have the command, or the plugin does not support the version. Code 6 if the command
-/// is CHECK, GC or STATUS and `text` is not a version.
+/// `Code::IncompatibleVersion` if this version does not have the command, or the plugin does not support the version.
+/// `Code::Decoding` if the command is CHECK, GC or STATUS and `text` is not a version.
 pub(crate) fn check_version(command: Command, text: &str, supported: &[Version]) -> Result<Version, Error> {
     if let Some(since) = available_since(command) {
         let config = parse_numbers(text)?;

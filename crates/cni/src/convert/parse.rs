@@ -13,7 +13,7 @@ impl AddResult {
     /// valid: an IPAM plugin, for example, leaves it to the calling plugin to add the interfaces.
     ///
     /// # Errors
-    /// Code 6 or 7, with the path of the invalid value.
+    /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.
     pub fn parse(node: &Node<'_>, default: Version) -> Result<Self, Error> {
         if version_of(node, default)? < Version::V0_3_0 { parse_ip4_and_ip6(node) } else { parse_lists(node) }
     }
@@ -21,7 +21,7 @@ impl AddResult {
     /// Parses the result that another plugin printed. Its version is its `cniVersion`, or `default` if it has none.
     ///
     /// # Errors
-    /// Code 6 or 7, with the path of the invalid value.
+    /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.
     pub fn from_text(text: &[u8], default: Version) -> Result<Self, Error> {
         Self::parse(&Node::root(&Json::parse(text)?), default)
     }
@@ -32,7 +32,7 @@ impl Dns {
     /// if the key is missing.
     ///
     /// # Errors
-    /// Code 6, with the path of the invalid value.
+    /// `Code::Decoding`, with the path of the invalid value.
     pub fn parse(node: &Node<'_>) -> Result<Self, Error> {
         let Some(node) = node.object("dns")? else { return Ok(Self::default()) };
         let list = |key| Ok::<_, Error>(node.strings(key)?.into_iter().map(str::to_owned).collect());
@@ -85,10 +85,10 @@ fn parse_interface(node: &Node<'_>) -> Result<Interface, Error> {
     })
 }
 
-fn parse_ip(node: &Node<'_>, interfaces: usize) -> Result<Ip, Error> {
+fn parse_ip(node: &Node<'_>, interface_count: usize) -> Result<Ip, Error> {
     let interface = node.number("interface", 0..=u32::MAX)?.map(|index| index as usize);
-    if let Some(index) = interface.filter(|index| interfaces > 0 && *index >= interfaces) {
-        let what = format!("there is no interface {index}, the result lists {interfaces} (counted from 0)");
+    if let Some(index) = interface.filter(|index| interface_count > 0 && *index >= interface_count) {
+        let what = format!("there is no interface {index}, the result lists {interface_count} (counted from 0)");
         return Err(node.key_error("interface", what));
     }
     Ok(Ip { address: node.required_cidr("address")?, gateway: node.ip("gateway")?, interface })
@@ -103,7 +103,7 @@ impl Route {
     /// that nerdctl writes into routes.
     ///
     /// # Errors
-    /// Code 6 or 7, with the path of the invalid value.
+    /// `Code::Decoding` or `Code::InvalidConfig`, with the path of the invalid value.
     pub fn parse(node: &Node<'_>) -> Result<Self, Error> {
         let number = |key| Ok::<_, Error>(node.number(key, 0..=u32::MAX)?.unwrap_or_default());
         Ok(Self {

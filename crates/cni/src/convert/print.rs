@@ -15,7 +15,8 @@ impl AddResult {
     /// reference plugins do.
     ///
     /// # Errors
-    /// Code 999 if the version is older than 0.3.0 and the result has no address, as with the reference plugins.
+    /// `Code::Internal` if the version is older than 0.3.0 and the result has no address, as with the reference
+    /// plugins.
     pub fn print(&self, version: Version) -> Result<String, Error> {
         self.to_json(version).map(|json| json.pretty())
     }
@@ -24,7 +25,8 @@ impl AddResult {
     /// `prevResult`.
     ///
     /// # Errors
-    /// Code 999 if the version is older than 0.3.0 and the result has no address, as with the reference plugins.
+    /// `Code::Internal` if the version is older than 0.3.0 and the result has no address, as with the reference
+    /// plugins.
     pub fn to_json(&self, version: Version) -> Result<Json, Error> {
         let mut object = Members::new();
         object.text("cniVersion", version.as_str());

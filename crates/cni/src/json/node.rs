@@ -51,7 +51,7 @@ impl<'a> Node<'a> {
     /// that is not `null` wins. Keys are case-insensitive, as in Go's decoder.
     ///
     /// # Errors
-    /// Code 6 if this node is not an object.
+    /// `Code::Decoding` if this node is not an object.
     pub fn get(&self, key: &str) -> Result<Option<Node<'a>>, Error> {
         Ok(self.member(key)?.map(|value| self.child(key, value)))
     }
@@ -59,7 +59,7 @@ impl<'a> Node<'a> {
     /// Returns the object at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not an object.
+    /// `Code::Decoding` if the value is not an object.
     pub fn object(&self, key: &str) -> Result<Option<Node<'a>>, Error> {
         match self.get(key)? {
             None => Ok(None),
@@ -72,7 +72,7 @@ impl<'a> Node<'a> {
     /// values are included. If a key is given twice, the last value wins.
     ///
     /// # Errors
-    /// Code 6 if this node is not an object.
+    /// `Code::Decoding` if this node is not an object.
     pub fn entries(&self) -> Result<Vec<(&'a str, Node<'a>)>, Error> {
         let members = self.members()?;
         let mut seen = HashSet::new();
@@ -89,7 +89,7 @@ impl<'a> Node<'a> {
     /// Returns the elements of this list. `null` is an empty list.
     ///
     /// # Errors
-    /// Code 6 if this node is not a list.
+    /// `Code::Decoding` if this node is not a list.
     pub fn as_list(&self) -> Result<Vec<Node<'a>>, Error> {
         match self.value {
             Json::Null => Ok(Vec::new()),
@@ -102,19 +102,20 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Returns an error with code 7 for this value: `<path>: <what>, got <value>`.
+    /// Returns an error with `Code::InvalidConfig` for this value: `<path>: <what>, got <value>`.
     #[must_use]
     pub fn invalid(&self, what: impl Display) -> Error {
         self.error(Code::InvalidConfig, what)
     }
 
-    /// Returns an error with code 7 for a required key that is missing: `<path>.<key>: <what>, got nothing`.
+    /// Returns an error with `Code::InvalidConfig` for a required key that is missing:
+    /// `<path>.<key>: <what>, got nothing`.
     #[must_use]
     pub fn missing(&self, key: &str, what: impl Display) -> Error {
         Error::config(format!("{}: {what}, got nothing", self.path_of(key)))
     }
 
-    /// Returns an error with code 7 for `key`, without its value: `<path>.<key>: <what>`.
+    /// Returns an error with `Code::InvalidConfig` for `key`, without its value: `<path>.<key>: <what>`.
     ///
     /// Use it if `what` already contains the value, or if the value is wrong only in combination with other keys.
     #[must_use]
@@ -122,7 +123,7 @@ impl<'a> Node<'a> {
         Error::config(format!("{}: {what}", self.path_of(key)))
     }
 
-    /// Returns an error with code 7 for the value of `key`: `<path>.<key>: <what>, got <value>`.
+    /// Returns an error with `Code::InvalidConfig` for the value of `key`: `<path>.<key>: <what>, got <value>`.
     #[must_use]
     pub fn invalid_value(&self, key: &str, what: impl Display) -> Error {
         match self.get(key) {
@@ -131,7 +132,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Returns an error with code 6 for this value: `<path>: expected <kind>, got <value>`.
+    /// Returns an error with `Code::Decoding` for this value: `<path>: expected <kind>, got <value>`.
     pub(super) fn mistyped(&self, kind: &str) -> Error {
         self.error(Code::Decoding, format_args!("expected {kind}"))
     }

@@ -11,7 +11,7 @@ impl Json {
     /// Parses a document. Bytes that are not valid UTF-8 become U+FFFD, as in Go.
     ///
     /// # Errors
-    /// Code 6, with line and column, if the text is not one JSON value or is nested deeper than 128 levels.
+    /// `Code::Decoding`, with line and column, if the text is not one JSON value or is nested deeper than 128 levels.
     pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
         let text = String::from_utf8_lossy(bytes);
         serde_json::from_str(&text).map_err(|error| {

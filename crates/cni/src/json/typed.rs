@@ -1,7 +1,7 @@
 //! Reads JSON values as strings, numbers, booleans and addresses.
 //!
-//! A value of the wrong type is a CNI error with code 6 (decoding failure). An invalid value of the right type has code
-//! 7 (invalid configuration).
+//! A value of the wrong type is a CNI error with `Code::Decoding`. An invalid value of the right type has
+//! `Code::InvalidConfig`.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -13,8 +13,8 @@ use super::{Json, Node};
 use crate::Error;
 use crate::address::{parse_cidr, parse_ip};
 
-const ADDRESS: &str = "expected an IP address";
-const CIDR: &str = "expected an address with prefix length";
+const EXPECTED_ADDRESS: &str = "expected an IP address";
+const EXPECTED_CIDR: &str = "expected an address with prefix length";
 const TEXT: &str = "a string";
 
 /// Methods that read a member of an object.
@@ -22,7 +22,7 @@ impl<'a> Node<'a> {
     /// Returns the string at `key`, or `None` if it is missing or `null`. An empty string is `Some("")`.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string.
+    /// `Code::Decoding` if the value is not a string.
     pub fn string(&self, key: &str) -> Result<Option<&'a str>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -34,7 +34,7 @@ impl<'a> Node<'a> {
     /// Returns the string at `key`, or `None` if it is missing, `null` or empty.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string.
+    /// `Code::Decoding` if the value is not a string.
     pub fn text(&self, key: &str) -> Result<Option<&'a str>, Error> {
         Ok(self.string(key)?.filter(|text| !text.is_empty()))
     }
@@ -42,7 +42,7 @@ impl<'a> Node<'a> {
     /// Returns the boolean at `key`, or `false` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not a boolean. The string `"true"` is not a boolean.
+    /// `Code::Decoding` if the value is not a boolean. The string `"true"` is not a boolean.
     pub fn flag(&self, key: &str) -> Result<bool, Error> {
         Ok(self.optional_flag(key)?.unwrap_or(false))
     }
@@ -50,7 +50,7 @@ impl<'a> Node<'a> {
     /// Returns the boolean at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not a boolean.
+    /// `Code::Decoding` if the value is not a boolean.
     pub fn optional_flag(&self, key: &str) -> Result<Option<bool>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -62,7 +62,7 @@ impl<'a> Node<'a> {
     /// Returns the integer at `key`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not an integer of 64 bits. `1500.0` is not an integer.
+    /// `Code::Decoding` if the value is not an integer of 64 bits. `1500.0` is not an integer.
     pub fn integer(&self, key: &str) -> Result<Option<i64>, Error> {
         match self.member(key)? {
             None => Ok(None),
@@ -74,8 +74,8 @@ impl<'a> Node<'a> {
     /// Returns the integer at `key`, which must be in `range`, or `None` if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not an integer, code 7 if it is out of range: `mtu: expected a whole number from 68 to
-    /// 65535, got 10`.
+    /// `Code::Decoding` if the value is not an integer, `Code::InvalidConfig` if it is out of range:
+    /// `mtu: expected a whole number from 68 to 65535, got 10`.
     pub fn number<T>(&self, key: &str, range: RangeInclusive<T>) -> Result<Option<T>, Error>
     where
         T: TryFrom<i64> + PartialOrd + Display,
@@ -93,7 +93,7 @@ impl<'a> Node<'a> {
     /// Returns the elements of the list at `key`. The list is empty if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not a list.
+    /// `Code::Decoding` if the value is not a list.
     pub fn list(&self, key: &str) -> Result<Vec<Node<'a>>, Error> {
         self.get(key)?.map_or(Ok(Vec::new()), |node| node.as_list())
     }
@@ -101,7 +101,7 @@ impl<'a> Node<'a> {
     /// Returns the list of strings at `key`. The list is empty if it is missing or `null`.
     ///
     /// # Errors
-    /// Code 6 if the value is not a list of strings.
+    /// `Code::Decoding` if the value is not a list of strings.
     pub fn strings(&self, key: &str) -> Result<Vec<&'a str>, Error> {
         self.list(key)?.iter().map(Node::as_str).collect()
     }
@@ -109,34 +109,36 @@ impl<'a> Node<'a> {
     /// Returns the IP address at `key`, or `None` if it is missing, `null` or empty.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is not an IP address.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an IP address.
     pub fn ip(&self, key: &str) -> Result<Option<IpAddr>, Error> {
         let Some(text) = self.text(key)? else { return Ok(None) };
-        parse_ip(text).map(Some).ok_or_else(|| self.invalid_value(key, ADDRESS))
+        parse_ip(text).map(Some).ok_or_else(|| self.invalid_value(key, EXPECTED_ADDRESS))
     }
 
     /// Returns the IP address with prefix length at `key`, or `None` if it is missing, `null` or empty. Keeps the host
     /// bits.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is not an address with a prefix length.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an address with a prefix
+    /// length.
     pub fn cidr(&self, key: &str) -> Result<Option<IpNet>, Error> {
         let Some(text) = self.text(key)? else { return Ok(None) };
-        parse_cidr(text).map(Some).ok_or_else(|| self.invalid_value(key, CIDR))
+        parse_cidr(text).map(Some).ok_or_else(|| self.invalid_value(key, EXPECTED_CIDR))
     }
 
     /// Returns the IP address with prefix length at `key`, which is required. Keeps the host bits.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is missing or not an address with a prefix length.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is missing or not an address with a
+    /// prefix length.
     pub fn required_cidr(&self, key: &str) -> Result<IpNet, Error> {
-        self.cidr(key)?.ok_or_else(|| self.missing(key, CIDR))
+        self.cidr(key)?.ok_or_else(|| self.missing(key, EXPECTED_CIDR))
     }
 
     /// Returns the string at `key`, which is required.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is missing, `null` or empty.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is missing, `null` or empty.
     pub fn required_text(&self, key: &str) -> Result<&'a str, Error> {
         self.text(key)?.ok_or_else(|| self.missing(key, "expected a string"))
     }
@@ -147,7 +149,7 @@ impl<'a> Node<'a> {
     /// Returns this value as a string. `null` is an empty string, as in Go.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string.
+    /// `Code::Decoding` if the value is not a string.
     pub fn as_str(&self) -> Result<&'a str, Error> {
         match self.value() {
             Json::Null => Ok(""),
@@ -159,16 +161,17 @@ impl<'a> Node<'a> {
     /// Returns this value as an IP address.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is not an IP address.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an IP address.
     pub fn as_ip(&self) -> Result<IpAddr, Error> {
-        parse_ip(self.as_str()?).ok_or_else(|| self.invalid(ADDRESS))
+        parse_ip(self.as_str()?).ok_or_else(|| self.invalid(EXPECTED_ADDRESS))
     }
 
     /// Returns this value as an IP address with a prefix length. Keeps the host bits.
     ///
     /// # Errors
-    /// Code 6 if the value is not a string, code 7 if it is not an address with a prefix length.
+    /// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if it is not an address with a prefix
+    /// length.
     pub fn as_cidr(&self) -> Result<IpNet, Error> {
-        parse_cidr(self.as_str()?).ok_or_else(|| self.invalid(CIDR))
+        parse_cidr(self.as_str()?).ok_or_else(|| self.invalid(EXPECTED_CIDR))
     }
 }
