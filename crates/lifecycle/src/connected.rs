@@ -17,13 +17,13 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     let is_selected = |link: &Link| group.is_none_or(|group| link.group == group);
     let mut links = kernel.select_links(&is_selected)?;
 
-    let mut existing = HashSet::new();
+    let mut existing_netns_ids = HashSet::new();
     let mut in_sandboxes = Vec::new();
     // The closure always returns `false`, so that the search visits every link.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         // A namespace that has links still exists. A host-side veth is no such proof: the kernel keeps listing the veth
         // while the peer's namespace is being deleted.
-        existing.insert(other.netns_id);
+        existing_netns_ids.insert(other.netns_id);
         // Skip links that cnm creates only on a host: host-side veths and `bandwidth`'s ifb devices. A namespace with
         // such links is not a sandbox but a nested host, such as a cluster node that runs in a container.
         if is_selected(&other.link)
@@ -40,7 +40,7 @@ pub fn connected_endpoints(kernel: &mut dyn Kernel, network: Option<&str>) -> Re
     }
 
     // Keep only the host-side veths whose peer is in an existing namespace.
-    links.retain(|link| link.parent_netns.is_some_and(|netns| existing.contains(&netns)));
+    links.retain(|link| link.parent_netns.is_some_and(|netns| existing_netns_ids.contains(&netns)));
     links.append(&mut in_sandboxes);
     let owner = |link: &Link| Owner::of_alias(&link.alias).filter(|owner| link.group == network_group(&owner.network));
     Ok(links.iter().filter_map(owner).filter(|owner| network.is_none_or(|name| owner.network == name)).collect())

@@ -35,8 +35,8 @@ pub(crate) fn is_different(checked: Result<(), Error>) -> Result<bool, Error> {
 
 /// Returns the error of a failed ADD. If the clean-up failed, too, the details say what could not be removed.
 pub(crate) fn after_cleanup(cause: Error, cleanup: Result<(), Error>) -> Error {
-    let Err(left) = cleanup else { return cause };
-    let more = format!("and the clean-up failed: {left}");
+    let Err(cleanup_error) = cleanup else { return cause };
+    let more = format!("and the clean-up failed: {cleanup_error}");
     let details = if cause.details.is_empty() { more } else { format!("{}; {more}", cause.details) };
     cause.with_details(details)
 }
@@ -49,7 +49,7 @@ pub(crate) fn apply_all(
     harmless: &[i32],
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    failures.add_unless(harmless, kernel.apply(netns, changes));
+    failures.add_ignoring(harmless, kernel.apply(netns, changes));
     failures.into_result()
 }
 
@@ -64,7 +64,7 @@ impl Failures {
     }
 
     /// Returns the value of a step. If the step has failed, records its error and returns the default value.
-    pub(crate) fn or_default<T: Default>(&mut self, outcome: Result<T, impl Into<Error>>) -> T {
+    pub fn or_default<T: Default>(&mut self, outcome: Result<T, impl Into<Error>>) -> T {
         outcome.unwrap_or_else(|error| {
             self.0.push(error.into());
             T::default()
@@ -72,8 +72,8 @@ impl Failures {
     }
 
     /// Records the errors among the results of [`Kernel::apply`], except for the errnos in `harmless`.
-    pub(crate) fn add_unless(&mut self, harmless: &[i32], answers: Vec<Result<(), KernelError>>) {
-        let errors = answers.into_iter().filter_map(Result::err);
+    pub(crate) fn add_ignoring(&mut self, harmless: &[i32], replies: Vec<Result<(), KernelError>>) {
+        let errors = replies.into_iter().filter_map(Result::err);
         self.0.extend(errors.filter(|error| !harmless.contains(&error.errno)).map(Error::from));
     }
 

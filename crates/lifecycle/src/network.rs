@@ -9,8 +9,8 @@
 
 use cni::Error;
 use model::{
-    EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LinkName, LockMode, LockableKernel, Netns, Network,
-    Owner, SearchResult, SharedResource, leaving_group, network_group, shared_group,
+    ALL_LINKS, EndpointLinks, HostLock, Kernel, Link, LinkKind, LinkLifetime, LinkName, LockMode, LockableKernel,
+    Netns, Network, Owner, SearchResult, SharedResource, leaving_group, network_group, shared_group,
 };
 
 use crate::deletion::delete_links;
@@ -51,8 +51,7 @@ fn has_endpoint(kernel: &mut dyn Kernel, name: &str, endpoint_links: &EndpointLi
         // A network without container interfaces has no bridge or rules to delete. Pretend that the network is in use,
         // so that the caller skips the clean-up.
         EndpointLinks::None => true,
-        // The bridge index 0 searches all links of the host.
-        EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(0, group)?,
+        EndpointLinks::OnHost { bridge: None } => kernel.has_link_of_group(ALL_LINKS, group)?,
         EndpointLinks::OnHost { bridge: Some(bridge) } => {
             match kernel.link(Netns::Host, &LinkName::Name(bridge.clone()))? {
                 Some(bridge) => kernel.has_link_of_group(bridge.index, group)?,
@@ -77,7 +76,7 @@ fn delete_shared(kernel: &mut dyn Kernel, name: &str, network: &Network) -> Resu
         (_, LinkLifetime::UntilGc) => {
             // The caller has searched only the configured bridge. Search all links, because endpoints may remain on a
             // bridge that an earlier configuration named.
-            if kernel.has_link_of_group(0, network_group(name))? {
+            if kernel.has_link_of_group(ALL_LINKS, network_group(name))? {
                 return Ok(());
             }
             failures.add(kernel.firewall().remove_shared(name));
@@ -128,7 +127,7 @@ pub(crate) fn delete_unused_links(
 /// First deletes the links that cnm has created for the network, except VLAN interfaces. Several networks can share a
 /// VLAN interface as their parent, so it is deleted only if nothing uses it any more.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
-    let links = kernel.links(Netns::Host, 0)?;
+    let links = kernel.links(Netns::Host, ALL_LINKS)?;
     let is_created = created_for(name);
     let is_configured_parent = |link: &Link| {
         resources.iter().any(|resource| match resource {

@@ -4,7 +4,7 @@ use cni::{AddResult, Code, Error, Interface};
 use model::{Driver, Isolation, Kernel, Mac, Netns, Owner, Resource};
 
 /// Returns prevResult. Fails if it is missing, unless the driver creates no link.
-pub(crate) fn required_result<D: Driver>(
+pub(crate) fn require_prev_result<D: Driver>(
     driver: &D,
     owner: &Owner,
     previous: Option<&AddResult>,
@@ -12,7 +12,7 @@ pub(crate) fn required_result<D: Driver>(
     match previous {
         Some(previous) => Ok(previous.clone()),
         // A driver without a link works without prevResult, like the reference plugin `loopback`.
-        None if driver.endpoint(owner, Mac([0; 6])).link.is_none() => Ok(AddResult::default()),
+        None if driver.endpoint(owner, Mac::PLACEHOLDER).link.is_none() => Ok(AddResult::default()),
         None => Err(Error::config("Required prevResult missing")
             .with_details("the container runtime must pass the result of ADD as prevResult")),
     }
@@ -53,7 +53,7 @@ pub(crate) fn recorded_mac(interface: Option<&Interface>) -> Option<Mac> {
 
 /// Replaces the host-side veth's name in an endpoint's resources. This is needed if the reference plugins created the
 /// veth, because they name it differently.
-pub(crate) fn rename_link(resources: &mut [Resource], from: &str, to: &str) {
+pub(crate) fn replace_link_name(resources: &mut [Resource], from: &str, to: &str) {
     for resource in resources {
         if let Resource::Port { link, .. }
         | Resource::IsolatedPort { link }

@@ -22,7 +22,7 @@ pub enum Scope {
 
 impl Scope {
     /// Removes the resources that are outside of the scope.
-    pub(crate) fn limit(self, resources: &mut Vec<Resource>) {
+    pub(crate) fn retain_covered(self, resources: &mut Vec<Resource>) {
         resources.retain(|resource| match self {
             Self::All => true,
             Self::Host => !is_in_sandbox(resource),

@@ -99,7 +99,7 @@ impl<'kernel> Session<'kernel> {
     }
 
     /// Clears the link cache and discards queued changes. Call it when links may have changed or been deleted.
-    pub(crate) fn forget(&mut self) {
+    pub(crate) fn clear_cache(&mut self) {
         *self.state = CallState::default();
     }
 

@@ -5,9 +5,9 @@
 //!
 //! An *endpoint* is a container's interface in one network. Whether it exists is read from the links:
 //!
-//! - cnm sets two *marks* on an endpoint's link: a link group that identifies the network, and an alias that identifies
+//! - Each of cnm's endpoints has a link group that identifies the network, and an alias that identifies
 //!   the endpoint.
-//! - Other projects' plugins set no marks. Their endpoints are assumed to exist as long as the host has a link that
+//! - Other projects' plugins set neither. Their endpoints are assumed to exist as long as the host has a link that
 //!   could belong to them.
 
 use std::collections::{HashMap, HashSet};
@@ -26,24 +26,24 @@ use crate::errors::Failures;
 /// The proof is missing if a reference plugin may have created the rule, or if the rule does not record the host
 /// interface that leads to its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Untraceable {
+pub(crate) enum DeleteUnproven {
     /// Rules that look stale without proof are deleted only if cnm has created links for their network, and the bridge
     /// to which their container was attached still exists.
-    OfOwnNetworks,
+    InCnmNetworks,
     /// Rules that look stale without proof are deleted in any network. ADD uses this when existing rules conflict with
     /// its own.
-    All,
+    InAllNetworks,
 }
 
 /// Returns the networks, endpoints, containers and subnets that are gone, but still have firewall rules.
 pub fn find_stale_rules(kernel: &mut dyn Kernel) -> Result<Vec<RuleOwnerId>, Error> {
-    find(kernel, Untraceable::OfOwnNetworks)
+    find(kernel, DeleteUnproven::InCnmNetworks)
 }
 
 /// Deletes the firewall rules of networks, endpoints, containers and subnets that are gone. Returns whose rules were
 /// deleted.
 pub fn delete_stale_rules(kernel: &mut dyn LockableKernel) -> Result<Vec<RuleOwnerId>, Error> {
-    delete(kernel, Untraceable::OfOwnNetworks)
+    delete(kernel, DeleteUnproven::InCnmNetworks)
 }
 
 /// Like `delete_stale_rules`, but deletes a rule only if `is_selected` returns true for its owner.
@@ -51,27 +51,30 @@ pub fn delete_selected_stale_rules(
     kernel: &mut dyn LockableKernel,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
 ) -> Result<Vec<RuleOwnerId>, Error> {
-    delete_selected(kernel, Untraceable::OfOwnNetworks, is_selected)
+    delete_selected(kernel, DeleteUnproven::InCnmNetworks, is_selected)
 }
 
-pub(crate) fn delete(kernel: &mut dyn LockableKernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
-    delete_selected(kernel, untraceable, &|_| true)
+pub(crate) fn delete(
+    kernel: &mut dyn LockableKernel,
+    delete_unproven: DeleteUnproven,
+) -> Result<Vec<RuleOwnerId>, Error> {
+    delete_selected(kernel, delete_unproven, &|_| true)
 }
 
 fn delete_selected(
     kernel: &mut dyn LockableKernel,
-    untraceable: Untraceable,
+    delete_unproven: DeleteUnproven,
     is_selected: &dyn Fn(&RuleOwnerId) -> bool,
 ) -> Result<Vec<RuleOwnerId>, Error> {
     // Search without the lock first, so that other calls need not wait if nothing is stale.
-    if !find(kernel, untraceable)?.iter().any(is_selected) {
+    if !find(kernel, delete_unproven)?.iter().any(is_selected) {
         return Ok(Vec::new());
     }
 
     // Search again under the host-wide lock. The rules of a concurrent ADD cannot look stale then: ADD creates the
     // container's link first, and holds the lock while it creates the rules.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
-    let mut stale = find(lock.kernel(), untraceable)?;
+    let mut stale = find(lock.kernel(), delete_unproven)?;
     stale.retain(is_selected);
     let mut failures = Failures::default();
     failures.add(lock.kernel().firewall().remove_rule_owners(&stale));
@@ -85,12 +88,12 @@ fn delete_selected(
 }
 
 /// Returns the networks, endpoints, containers and subnets whose rules [`delete`] would delete.
-pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<Vec<RuleOwnerId>, Error> {
+pub(crate) fn find(kernel: &mut dyn Kernel, delete_unproven: DeleteUnproven) -> Result<Vec<RuleOwnerId>, Error> {
     let mut rule_owners = kernel.firewall().rule_owners()?;
     let links = kernel.select_links(&|_| true)?;
-    let mut marks = Marks::default();
-    links.iter().for_each(|link| marks.add(link));
-    rule_owners.retain(|rule_owner| !marks.has(&rule_owner.id));
+    let mut live_owners = LiveOwners::default();
+    links.iter().for_each(|link| live_owners.add(link));
+    rule_owners.retain(|rule_owner| !live_owners.has(&rule_owner.id));
 
     // `rule_owners` lists a container or network once for each port and address. Its rules are stale only if all its
     // entries are stale.
@@ -99,8 +102,8 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         let device = find_device(kernel, &links, &rule_owner)?;
         let is_gone = device.is_none_or(|device| !may_be_attached_to(&links, device, &rule_owner));
         // `is_traceable` means that cnm has certainly created the rules, and knows which link to look for.
-        let is_managed = rule_owner.is_traceable || (device.is_some() && marks.has_network_of(&rule_owner.id));
-        let may_delete = is_managed || untraceable == Untraceable::All;
+        let is_managed = rule_owner.is_traceable || (device.is_some() && live_owners.has_network_of(&rule_owner.id));
+        let may_delete = is_managed || delete_unproven == DeleteUnproven::InAllNetworks;
         // Rules can count as stale only if their owner can be looked for. A network is found by link groups and
         // aliases. For any other owner, the rules must name an interface or an address.
         let has_location = rule_owner.device.is_some()
@@ -113,12 +116,12 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
         return Ok(Vec::new());
     }
 
-    // A macvlan or ipvlan container has no link on the host, so also collect the marks (aliases and link groups) in
-    // other namespaces. Skip veth, ifb and VXLAN devices: in another namespace, their marks can only come from a second
-    // cnm that runs there.
+    // A macvlan or ipvlan container has no link on the host, so also collect the aliases and link groups in
+    // other namespaces. Skip veth, ifb and VXLAN devices: in another namespace, their aliases and groups can only come
+    // from a second cnm that runs there.
     let searched = kernel.find_in_other_netns(None, &mut |other| {
         if !matches!(other.link.kind, LinkKind::Veth | LinkKind::Ifb | LinkKind::Vxlan(_)) {
-            marks.add(&other.link);
+            live_owners.add(&other.link);
         }
         false
     })?;
@@ -126,13 +129,13 @@ pub(crate) fn find(kernel: &mut dyn Kernel, untraceable: Untraceable) -> Result<
     if searched == SearchResult::Unknown {
         return Ok(Vec::new());
     }
-    stale.retain(|id| !marks.has(id));
+    stale.retain(|id| !live_owners.has(id));
     Ok(stale)
 }
 
 /// The endpoints and networks that exist according to the groups and aliases of links.
 #[derive(Default)]
-struct Marks {
+struct LiveOwners {
     /// The tags in the links' aliases. A tag is a pair of hashes that identifies a network and an endpoint.
     tags: HashSet<OwnerTag>,
     /// The hashes of the network names that occur in the links' aliases.
@@ -148,7 +151,7 @@ struct Marks {
     overlays: HashSet<u32>,
 }
 
-impl Marks {
+impl LiveOwners {
     fn add(&mut self, link: &Link) {
         self.groups.insert(link.group);
         if matches!(link.kind, LinkKind::Vxlan(_)) {
@@ -228,8 +231,8 @@ fn may_be_attached_to(links: &[Link], device: &Link, rule_owner: &RuleOwner) -> 
 
     // Find the bridge port whose alias lists the IP address in the firewall rule. The port may belong to a newer
     // container that has reused the address.
-    let holder = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
-    match (&rule_owner.id, holder) {
+    let port_alias = find_port(&|address| Some(address) == rule_owner.address).map(|port| port.alias.as_str());
+    match (&rule_owner.id, port_alias) {
         // A subnet is in use if a container on the bridge has an address in it, or has unknown addresses. Each bridge
         // port's alias lists its container's addresses, or has `[?]` if they did not fit. A VXLAN port also
         // counts, because it leads to the containers of other hosts.

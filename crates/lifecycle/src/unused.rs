@@ -2,7 +2,9 @@
 //! plugin's DEL or GC can be called for them.
 
 use cni::Error;
-use model::{HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group};
+use model::{
+    ALL_LINKS, HostLock, Kernel, Link, LinkKind, LockMode, LockableKernel, Netns, Owner, SearchResult, network_group,
+};
 
 use crate::deletion::delete_links;
 use crate::network::created_for;
@@ -10,7 +12,7 @@ use crate::resources::routing::{rule, unreachable};
 
 /// Returns the networks for which links of the host were created. A network is listed once for each link.
 pub fn networks_with_links(kernel: &mut dyn Kernel) -> Result<Vec<String>, Error> {
-    let links = kernel.links(Netns::Host, 0)?;
+    let links = kernel.links(Netns::Host, ALL_LINKS)?;
     Ok(links.iter().filter_map(|link| Owner::network_of_alias(&link.alias)).map(str::to_owned).collect())
 }
 
@@ -22,27 +24,35 @@ pub fn unused_links(kernel: &mut dyn Kernel, network: &str) -> Result<Vec<Link>,
         return Ok(created);
     }
 
-    let has_index = |index: u32| created.iter().any(|link| link.index == index);
-    // Find links that are stacked on one of the network's links. Exclude veths: their `parent` is only their peer,
-    // which is deleted together with them.
-    let is_on_created =
-        |link: &Link| link.parent_netns.is_none() && link.kind != LinkKind::Veth && has_index(link.parent);
-    // cnm labels a network's links with a link group (`ip link show group N`), derived from the network's name.
+    let is_created = |index: u32| created.iter().any(|link| link.index == index);
+    // cnm labels a network's endpoints with a link group (`ip link show group N`), derived from the network's name.
     let group = network_group(network);
-    let uses = |link: &Link| link.group == group || is_on_created(link);
-    // In another namespace, a link in the group is usually a container's interface, such as a macvlan, so the network
-    // is in use. But cnm puts veths, bridges, VXLAN and ifb devices into the group only on the host. Ignore those in
-    // other namespaces: they belong to a second cnm, which runs in a container and has a network of the same name.
-    let has_host_kind = |link: &Link| {
-        matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
+
+    let uses_on_host = |link: &Link| {
+        !is_created(link.index) && (link.group == group || is_stacked_on(link, &created) || is_created(link.master))
     };
-    let uses_in_sandbox = |link: &Link| (link.group == group && !has_host_kind(link)) || is_on_created(link);
-    // On the host, any link outside of `created` uses the network if the link is in the group, is stacked on one of the
-    // network's links, or is a port of the network's bridge.
-    let uses_on_host = |link: &Link| !has_index(link.index) && (uses(link) || has_index(link.master));
+    let uses_in_sandbox = |link: &Link| is_container_interface(link, group) || is_stacked_on(link, &created);
     let used = !kernel.select_links(&uses_on_host)?.is_empty()
         || kernel.find_in_other_netns(None, &mut |other| uses_in_sandbox(&other.link))? != SearchResult::NotFound;
     Ok(if used { Vec::new() } else { created })
+}
+
+/// Whether the parent of `link` is one of the host's links `parents`. A veth does not count: its `parent` is only its
+/// peer, which is deleted together with it.
+fn is_stacked_on(link: &Link, parents: &[Link]) -> bool {
+    link.parent_netns.is_none()
+        && link.kind != LinkKind::Veth
+        && parents.iter().any(|parent| parent.index == link.parent)
+}
+
+/// Whether a link in another namespace is a container's interface, such as a macvlan, in the network with this link
+/// group.
+///
+/// cnm gives veths, bridges, VXLAN and ifb devices a group only on the host. In another namespace, they belong to a
+/// second cnm, which runs in a container and has a network of the same name.
+fn is_container_interface(link: &Link, group: u32) -> bool {
+    link.group == group
+        && !matches!(link.kind, LinkKind::Veth | LinkKind::Bridge { .. } | LinkKind::Vxlan(_) | LinkKind::Ifb)
 }
 
 /// Deletes and returns the links that [`unused_links`] lists. Also deletes the network's shared firewall rules, policy

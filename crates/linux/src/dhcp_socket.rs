@@ -80,7 +80,8 @@ impl DhcpSocket {
 
         // Bind to `ETH_P_ALL`, not to IPv4: if the link is a bridge port, a socket for a single protocol receives
         // nothing.
-        let address = sockaddr_ll { sll_protocol: (libc::ETH_P_ALL as u16).to_be(), ..socket.address(Mac([0; 6])) };
+        let address =
+            sockaddr_ll { sll_protocol: (libc::ETH_P_ALL as u16).to_be(), ..socket.address(Mac::PLACEHOLDER) };
         // SAFETY: the pointer and the length describe `address`, which outlives the call.
         Errno::result(unsafe { libc::bind(descriptor, (&raw const address).cast(), ADDRESS_LENGTH) })?;
         Ok(socket)
@@ -131,7 +132,7 @@ impl DhcpSocket {
                 Ok(_) => {}
                 Err(errno) => return Err(errno.into()),
             }
-            let mut sender = self.address(Mac([0; 6]));
+            let mut sender = self.address(Mac::PLACEHOLDER);
             let mut sender_length = ADDRESS_LENGTH;
             let data = buffer.as_mut_ptr().cast();
             let length = buffer.len();

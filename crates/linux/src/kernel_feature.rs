@@ -40,9 +40,8 @@ pub(crate) fn is_available(sockets: &mut Sockets, feature: KernelFeature) -> Res
     }
     let is_loadable = |name: &str| modprobe_would_load(name) || !has_module_list();
     match feature.link_kind() {
-        // `exist_only_of_kind` returns true if the kernel already knows this kind of link. Otherwise the kernel would
-        // have to load a module, which it requests by the alias `rtnl-link-<kind>`.
-        Some(kind) => Ok(link::exist_only_of_kind(sockets, kind)? || is_loadable(&format!("rtnl-link-{kind}"))),
+        // For a kind of link that it does not know yet, the kernel requests a module by the alias `rtnl-link-<kind>`.
+        Some(kind) => Ok(link::is_known_kind(sockets, kind)? || is_loadable(&format!("rtnl-link-{kind}"))),
         None => Ok(is_loadable(module)),
     }
 }
@@ -101,8 +100,8 @@ mod tests {
         let test = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root is needed: run with sudo");
             let sockets = &mut Sockets::open(None).unwrap();
-            assert!(link::exist_only_of_kind(sockets, "veth").unwrap(), "this project's tests need veth");
-            assert!(!link::exist_only_of_kind(sockets, "nosuchkind").unwrap());
+            assert!(link::is_known_kind(sockets, "veth").unwrap(), "this project's tests need veth");
+            assert!(!link::is_known_kind(sockets, "nosuchkind").unwrap());
             assert!(has_qdisc(sockets, "tbf").unwrap(), "this project's tests need tbf");
             assert!(has_action(sockets, "mirred").unwrap(), "this project's tests need mirred");
             assert!(!has_qdisc(sockets, "nosuchkind").unwrap());

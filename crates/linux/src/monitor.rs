@@ -14,7 +14,7 @@ use nix::libc::{
 };
 
 use crate::link::{is_injector, parse_link};
-use crate::rtnetlink::AF_BRIDGE;
+use crate::rtnetlink::{AF_BRIDGE, offset};
 use crate::rule;
 
 /// Offset of the link index in `struct ifinfomsg` and in `struct ifaddrmsg`.
@@ -102,6 +102,12 @@ impl AsFd for HostMonitor {
     }
 }
 
+/// Whether a route notification is about a route that the kernel creates for an address's subnet (`proto kernel`).
+fn is_subnet_route(message: &Message<'_>) -> bool {
+    message.payload.get(offset::PROTOCOL) == Some(&RTPROT_KERNEL)
+        && message.payload.get(offset::TABLE) != Some(&RT_TABLE_LOCAL)
+}
+
 fn parse(message: &Message<'_>) -> Option<HostChange> {
     let number_at = |offset: usize| message.payload.get(offset..offset + 4).map(read_u32);
     let has_up_flag = |offset: usize| number_at(offset).is_some_and(|flags| flags & IFF_UP.cast_unsigned() != 0);
@@ -126,13 +132,11 @@ fn parse(message: &Message<'_>) -> Option<HostChange> {
         RTM_NEWADDR | RTM_DELADDR if message.payload.get(IFA_SCOPE) == Some(&RT_SCOPE_LINK) => None,
         RTM_NEWADDR => Some(HostChange::LinkImproved),
         RTM_DELADDR => number_at(IFI_INDEX).map(HostChange::LinkDegraded),
-        // A route that the kernel had created for an address's subnet (`proto kernel`) was deleted. Bytes 4 and 5 of
-        // `struct rtmsg` are the table and the protocol.
-        RTM_DELROUTE if matches!(message.payload.get(4..6), Some(&[table, RTPROT_KERNEL]) if table != RT_TABLE_LOCAL) => {
+        RTM_DELROUTE if is_subnet_route(message) => {
             message.attributes(ROUTE_HEADER).find(RTA_OIF).map(read_u32).map(HostChange::LinkDegraded)
         }
-        // A default route was added: byte 1 of `struct rtmsg`, the destination's prefix length, is 0.
-        RTM_NEWROUTE if message.payload.get(1) == Some(&0) => Some(HostChange::LinkImproved),
+        // A default route was added.
+        RTM_NEWROUTE if message.payload.get(offset::DST_LEN) == Some(&0) => Some(HostChange::LinkImproved),
         RTM_DELRULE => rule::parse(&Message { kind: RTM_NEWRULE, ..*message }).map(|_| HostChange::RuleDeleted),
         RTM_NEWNETCONF => {
             let value = |attribute| message.attributes(NETCONF_HEADER).find(attribute).map(read_u32);

@@ -128,14 +128,14 @@ pub fn wait_for_namespace(path: &Path, timeout: Duration) -> io::Result<bool> {
 /// The lock keeps two concurrent processes from both bind-mounting the directory.
 fn prepare_directory() -> io::Result<()> {
     fs::create_dir_all(directory())?;
-    let opened = File::open(directory())?;
-    lock_file(&opened)?;
+    let locked_directory = File::open(directory())?;
+    lock_file(&locked_directory)?;
     let share = || mount(None::<&str>, directory(), None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
     // EINVAL: the directory is not a mount point yet.
     if share() == Err(Errno::EINVAL) {
         mount(Some(directory()), directory(), None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         share()?;
     }
-    drop(opened);
+    drop(locked_directory);
     Ok(())
 }

@@ -151,24 +151,24 @@ fn write(batch: &mut Batch, kind: u16, flags: u16, index: u32, entry: Entry, ori
 /// Parses an entry that the kernel lists.
 fn parse(message: &Message<'_>) -> Option<ListedEntry> {
     let (header, attributes) = message.parts(RTM_NEWNEIGH, HEADER)?;
-    entry(header, attributes, mac(attributes)?)
+    parse_entry(header, attributes, parse_mac(attributes)?)
 }
 
 /// Parses a notification about an entry: whether it exists now, and the entry.
 ///
-/// The kernel reports a deleted neighbour without its MAC address, so all zeros (`BROADCAST`) serve as a placeholder.
+/// The kernel reports a deleted neighbour without its MAC address, so such an entry has `Mac::PLACEHOLDER`.
 #[must_use]
 pub fn parse_notification(message: &Message<'_>) -> Option<(bool, ListedEntry)> {
     let exists = message.kind == RTM_NEWNEIGH;
     let (header, attributes) = message.parts(if exists { RTM_NEWNEIGH } else { RTM_DELNEIGH }, HEADER)?;
-    Some((exists, entry(header, attributes, mac(attributes).unwrap_or(BROADCAST))?))
+    Some((exists, parse_entry(header, attributes, parse_mac(attributes).unwrap_or(Mac::PLACEHOLDER))?))
 }
 
-fn mac(attributes: Attributes<'_>) -> Option<Mac> {
+fn parse_mac(attributes: Attributes<'_>) -> Option<Mac> {
     Some(Mac(attributes.find(NDA_LLADDR)?.try_into().ok()?))
 }
 
-fn entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEntry> {
+fn parse_entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<ListedEntry> {
     let ip = attributes.find(NDA_DST).and_then(parse_ip);
     let state = read_u16(&header[8..]);
     let flags = header[10];

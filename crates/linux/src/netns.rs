@@ -60,7 +60,7 @@ impl fmt::Display for SandboxError {
 
 /// Whether a namespace file is a network namespace (`NS_GET_NSTYPE`, ioctl_ns(2)). Also true on kernels before 4.11,
 /// which cannot tell.
-fn is_network(file: &File) -> bool {
+fn is_network_namespace(file: &File) -> bool {
     // SAFETY: the request takes no argument and touches no memory of this process; the descriptor is open.
     let kind = unsafe { libc::ioctl(file.as_raw_fd(), libc::NS_GET_NSTYPE) };
     kind == libc::CLONE_NEWNET || kind < 0
@@ -121,9 +121,9 @@ impl Sandbox {
     /// See [`SandboxError`]. The host's own network namespace is refused.
     pub fn open(path: &str) -> Result<Self, SandboxError> {
         let sandbox = Self::open_allowing_host(path)?;
-        let opened = sandbox.netns.file.metadata().map_err(SandboxError::Unreadable)?;
+        let container = sandbox.netns.file.metadata().map_err(SandboxError::Unreadable)?;
         let host = sandbox.netns.host.metadata().map_err(SandboxError::Unreadable)?;
-        if opened.dev() == host.dev() && opened.ino() == host.ino() {
+        if container.dev() == host.dev() && container.ino() == host.ino() {
             return Err(SandboxError::HostNetns);
         }
         Ok(sandbox)
@@ -138,7 +138,7 @@ impl Sandbox {
             _ => SandboxError::Unreadable(error),
         })?;
         let file_system = fstatfs(file.as_fd()).map_err(|errno| SandboxError::Unreadable(errno.into()))?;
-        if file_system.filesystem_type() != NSFS_MAGIC || !is_network(&file) {
+        if file_system.filesystem_type() != NSFS_MAGIC || !is_network_namespace(&file) {
             return Err(SandboxError::NotANetns);
         }
         let host_socket = Netlink::open(netlink::ROUTE).map_err(SandboxError::Unreadable)?;

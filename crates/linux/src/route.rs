@@ -17,6 +17,8 @@ use crate::sockets::Sockets;
 
 /// Length of `struct rtmsg`.
 pub(crate) const HEADER: usize = 12;
+/// Length of `struct rtnexthop`.
+const NEXT_HOP_HEADER: usize = 8;
 /// Makes a route lookup return the matching table entry. The crate libc lacks this flag for musl.
 pub(crate) const RTM_F_FIB_MATCH: u32 = 0x2000;
 const RTNH_F_ONLINK: u8 = 4;
@@ -258,11 +260,11 @@ pub(crate) fn next_hops(header: &[u8], attributes: Attributes<'_>) -> Vec<NextHo
 
     let mut next_hops = Vec::new();
     // Each next hop is a `struct rtnexthop` (length, flags, hops, index of the link) with attributes.
-    while rest.len() >= 8 {
-        let length = usize::from(read_u16(rest)).clamp(8, rest.len());
-        let gateway = Attributes::inside(&rest[8..length]).find(RTA_GATEWAY).and_then(parse_ip);
+    while rest.len() >= NEXT_HOP_HEADER {
+        let length = usize::from(read_u16(rest)).clamp(NEXT_HOP_HEADER, rest.len());
+        let gateway = Attributes::inside(&rest[NEXT_HOP_HEADER..length]).find(RTA_GATEWAY).and_then(parse_ip);
         next_hops.push(NextHop { link: read_u32(&rest[4..]), gateway, onlink: rest[2] & RTNH_F_ONLINK != 0 });
-        rest = rest.get((length + 3) & !3..).unwrap_or_default();
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
     next_hops
 }

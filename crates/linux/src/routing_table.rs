@@ -124,8 +124,8 @@ impl RoutingTable {
     /// link.
     pub fn describe(&mut self, packet: Packet<'_>, route: &ChosenRoute, link: &str) -> Result<String, KernelError> {
         let via = route.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
-        let text = format!("{}{via} dev {link}", prefix(route.dst));
-        Ok(name_route(&text, route.table, &self.rules_for(packet)?))
+        let text = format!("{}{via} dev {link}", format_destination(route.dst));
+        Ok(describe_route(&text, route.table, &self.rules_for(packet)?))
     }
 
     /// Explains why [`RoutingTable::route`] finds no route for a packet: names the responsible route, policy rule or
@@ -163,13 +163,17 @@ impl RoutingTable {
         let rules = self.rules_for(packet)?;
         for rule in &rules {
             // The rejecting rule actions (`FR_ACT_*`) have the same numbers as the route types (`RTN_*`).
-            if let Some(action) = refusal(rule.action) {
+            if let Some(action) = reject_type_name(rule.action) {
                 return Ok(Some(format!("the rule {} ({action}) of `ip rule`", rule.priority)));
             }
             let of_table = routes.iter().filter(|route| rule.action == FR_ACT_TO_TBL && route.table == rule.table);
             let Some(route) = of_table.max_by_key(|route| route.dst.prefix_len()) else { continue };
-            if let Some(action) = refusal(route.kind) {
-                return Ok(Some(name_route(&format!("{action} {}", prefix(route.dst)), route.table, &rules)));
+            if let Some(action) = reject_type_name(route.kind) {
+                return Ok(Some(describe_route(
+                    &format!("{action} {}", format_destination(route.dst)),
+                    route.table,
+                    &rules,
+                )));
             }
         }
         Ok(None)
@@ -193,7 +197,7 @@ impl RoutingTable {
     }
 }
 
-fn name_route(text: &str, table: u32, rules: &[Rule]) -> String {
+fn describe_route(text: &str, table: u32, rules: &[Rule]) -> String {
     if [RT_TABLE_MAIN, RT_TABLE_LOCAL].map(u32::from).contains(&table) {
         return format!("the route `{text}`");
     }
@@ -202,11 +206,12 @@ fn name_route(text: &str, table: u32, rules: &[Rule]) -> String {
     format!("the route `{text} table {table}`{rule}")
 }
 
-fn prefix(net: IpNet) -> String {
+fn format_destination(net: IpNet) -> String {
     if net.prefix_len() == 0 { "default".into() } else { net.to_string() }
 }
 
-const fn refusal(kind: u8) -> Option<&'static str> {
+/// Returns iproute2's name for a route type that rejects packets; `None` for other types.
+const fn reject_type_name(kind: u8) -> Option<&'static str> {
     match kind {
         RTN_BLACKHOLE => Some("blackhole"),
         RTN_UNREACHABLE => Some("unreachable"),
@@ -264,7 +269,7 @@ fn parse_main_route(message: &Message<'_>) -> Vec<Route> {
 
     let priority = attributes.find(RTA_PRIORITY).map_or(0, read_u32);
     let route = |hop: NextHop| {
-        let link = if refusal(header[offset::TYPE]).is_some() { 0 } else { hop.link };
+        let link = if reject_type_name(header[offset::TYPE]).is_some() { 0 } else { hop.link };
         Route { link, priority, ..Route::new(dst, hop.gateway) }
     };
     next_hops(header, attributes).into_iter().map(route).collect()

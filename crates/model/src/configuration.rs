@@ -1,7 +1,4 @@
 //! Parses the configuration keys and `CNI_ARGS` that several plugins have in common, such as `mtu` and `mac`.
-//!
-//! Error codes are CNI's: 4 is an invalid environment variable, 6 is undecodable content, and 7 is an invalid
-//! configuration.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +8,7 @@ use cni::{Command, Error, Request};
 use crate::{Backend, Context, Mac, Route};
 
 /// The MTUs that an Ethernet link can have (`ETH_MIN_MTU`, `ETH_MAX_MTU`), in bytes.
-const MTU: RangeInclusive<u32> = 68..=65535;
+const VALID_MTUS: RangeInclusive<u32> = 68..=65535;
 
 /// The longest interface name in bytes (`IFNAMSIZ`, without the NUL).
 pub const MAX_LINK_NAME: usize = 15;
@@ -45,13 +42,14 @@ pub fn ignore_error_on_delete<T>(command: Command, value: Result<Option<T>, Erro
 /// Parses the key `mtu`, in bytes. Returns `None` if the key is absent or 0: then the kernel chooses the MTU.
 ///
 /// # Errors
-/// Code 6 if the value is not an integer, code 7 if no link can have this MTU.
+/// `Code::Decoding` if the value is not an integer, `Code::InvalidConfig` if no link can have this MTU.
 pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
     match conf.integer("mtu")? {
         None | Some(0) => Ok(None),
-        Some(value) => match u32::try_from(value).ok().filter(|mtu| MTU.contains(mtu)) {
+        Some(value) => match u32::try_from(value).ok().filter(|mtu| VALID_MTUS.contains(mtu)) {
             Some(mtu) => Ok(Some(mtu)),
-            None => Err(conf.invalid_value("mtu", format!("expected 0 or {} to {} bytes", MTU.start(), MTU.end()))),
+            None => Err(conf
+                .invalid_value("mtu", format!("expected 0 or {} to {} bytes", VALID_MTUS.start(), VALID_MTUS.end()))),
         },
     }
 }
@@ -60,7 +58,7 @@ pub fn mtu(conf: &Node<'_>) -> Result<Option<u32>, Error> {
 /// unless masquerading is `wanted`.
 ///
 /// # Errors
-/// Code 7 for an unknown backend, also if masquerading is not `wanted`.
+/// `Code::InvalidConfig` for an unknown backend, also if masquerading is not `wanted`.
 pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) -> Result<Option<Backend>, Error> {
     let backend = match conf.text("ipMasqBackend")? {
         None => wanted.then(context.preferred_backend),
@@ -74,7 +72,7 @@ pub fn masquerade_backend(conf: &Node<'_>, context: &Context<'_>, wanted: bool) 
 /// Returns the link name in the key `key`. `None` if it is absent or empty.
 ///
 /// # Errors
-/// Code 6 if the value is not a string, code 7 if no link can have this name.
+/// `Code::Decoding` if the value is not a string, `Code::InvalidConfig` if no link can have this name.
 pub fn link_name<'a>(conf: &Node<'a>, key: &str) -> Result<Option<&'a str>, Error> {
     let Some(name) = conf.text(key)? else { return Ok(None) };
     if name.len() > MAX_LINK_NAME
@@ -119,7 +117,7 @@ pub const NOMAD_SHORT_ID: usize = 8;
 /// Nomad the task group.
 ///
 /// # Errors
-/// Code 4 for unknown `CNI_ARGS`.
+/// `Code::InvalidEnvironment` for unknown `CNI_ARGS`.
 pub fn container_name(request: &Request) -> Result<Option<String>, Error> {
     // The list names the keys that are allowed without `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
@@ -151,7 +149,8 @@ pub fn may_replace_gateway(request: &Request, route: &Route) -> bool {
 /// Returns the requested MAC address of the container. If several `sources` specify an address, the last source wins.
 ///
 /// # Errors
-/// Code 4 for unknown `CNI_ARGS`, code 6 if the address is not a string, code 7 if no interface can have it.
+/// `Code::InvalidEnvironment` for unknown `CNI_ARGS`, `Code::Decoding` if the address is not a string,
+/// `Code::InvalidConfig` if no interface can have it.
 pub fn wanted_mac(request: &Request, sources: &[MacSource]) -> Result<Option<Mac>, Error> {
     let arguments = request.cni_args(&["MAC"])?;
     let conf = request.conf();

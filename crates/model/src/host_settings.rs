@@ -1,7 +1,7 @@
 //! Saves a host link's name, group, state and alias while the plugin `host-device` lends the link to a container.
 
 use crate::Owner;
-use crate::owner::tag::{MAX_ALIAS, cut};
+use crate::owner::tag::{MAX_ALIAS, truncate};
 
 /// The settings that a link had on the host before `host-device` moved it into a sandbox.
 ///
@@ -28,7 +28,7 @@ impl HostSettings {
         let Self { name, group, up, alias } = self;
         let state = if *up { "up" } else { "down" };
         let settings = format!(", device: {name}, group: {group}, state: {state}");
-        let text = cut(owner.alias(&[]), MAX_ALIAS - settings.len()) + &settings;
+        let text = truncate(owner.alias(&[]), MAX_ALIAS - settings.len()) + &settings;
         let with_alias = format!("{text}, alias: {alias}");
         if alias.is_empty() || with_alias.len() > MAX_ALIAS { text } else { with_alias }
     }

@@ -56,7 +56,7 @@ pub use kernel::feature::KernelFeature;
 pub use kernel::netns::Netns;
 pub use kernel::state_files::StateFiles;
 pub use kernel::traits::{
-    DefaultRoute, HostLock, Kernel, LockMode, LockableKernel, OtherNetns, RouteLookup, SearchResult,
+    ALL_LINKS, DefaultRoute, HostLock, Kernel, LockMode, LockableKernel, OtherNetns, RouteLookup, SearchResult,
 };
 pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,
@@ -73,7 +73,7 @@ pub use routing::route::{Address, Route};
 pub use routing::rule::{RoutingRule, RuleAction};
 pub use routing::sandbox::{KeptRoutes, Source, SourceRouting, SourceRule, VrfPort};
 pub use shaping::{
-    HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs, RateLimit, RootQdisc,
-    Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,
+    Classification, HtbClass, IngressQdisc, LIMITED_CLASS, LimitedTraffic, PacketAddress, QdiscChange, Qdiscs,
+    RateLimit, RootQdisc, Shaping, SubnetFilter, TokenBucket, UNLIMITED_CLASS, UNLIMITED_RATE,
 };
 pub use tuning::{Attributes, SavedAttributes, Tuning};

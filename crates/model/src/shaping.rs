@@ -28,7 +28,7 @@ const UNSET_BURST_OF_CRI_O: u32 = u32::MAX - 1;
 const LARGEST_PACKET: u64 = 65_536;
 /// A rate divided by this number gives the bytes of 25 ms. As in the reference plugin, a queue holds that many bytes
 /// plus the burst.
-const WAITS_PER_SECOND: u64 = 40;
+const QUEUE_RATE_DIVISOR: u64 = 40;
 /// The rate of the class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
 /// Minor number of the class for unlimited traffic, as in the reference plugin.
@@ -78,7 +78,7 @@ impl RateLimit {
     fn reference_bucket(self) -> TokenBucket {
         let microseconds = self.microseconds() as u32;
         let buffer = (u64::from(microseconds) * TICKS_IN_8_US / 8) as u32;
-        let limit = ((self.rate / WAITS_PER_SECOND) as u32).wrapping_add(self.burst);
+        let limit = ((self.rate / QUEUE_RATE_DIVISOR) as u32).wrapping_add(self.burst);
         TokenBucket { rate: self.rate, limit, buffer }
     }
 
@@ -144,15 +144,29 @@ pub enum LimitedTraffic {
     Only(Vec<IpNet>),
 }
 
+/// How the queueing discipline htb sorts packets into the limited and the unlimited class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Classification<'a> {
+    /// The subnets for which there are filters.
+    pub subnets: &'a [IpNet],
+    /// Minor number of the class for packets to and from `subnets`.
+    pub subnet_class: u16,
+    /// Minor number of the class for all other packets.
+    pub default_class: u16,
+}
+
 impl LimitedTraffic {
-    /// Returns how htb classifies the traffic: (default class, subnets, class for these subnets), with classes as minor
-    /// numbers. Returns `None` if all traffic is limited, which needs no classes.
+    /// Returns how htb classifies the traffic. Returns `None` if all traffic is limited, which needs no classes.
     #[must_use]
-    pub fn classes(&self) -> Option<(u16, &[IpNet], u16)> {
+    pub fn classes(&self) -> Option<Classification<'_>> {
         match self {
             Self::All => None,
-            Self::Except(subnets) => Some((LIMITED_CLASS, subnets, UNLIMITED_CLASS)),
-            Self::Only(subnets) => Some((UNLIMITED_CLASS, subnets, LIMITED_CLASS)),
+            Self::Except(subnets) => {
+                Some(Classification { subnets, subnet_class: UNLIMITED_CLASS, default_class: LIMITED_CLASS })
+            }
+            Self::Only(subnets) => {
+                Some(Classification { subnets, subnet_class: LIMITED_CLASS, default_class: UNLIMITED_CLASS })
+            }
         }
     }
 }

@@ -50,7 +50,7 @@ impl Attributes {
 
     /// Returns the current values of `link` for the settings that `self` sets. The other settings are `None`.
     #[must_use]
-    pub fn of(&self, link: &Link) -> Self {
+    pub fn current_values(&self, link: &Link) -> Self {
         Self {
             mac: self.mac.and(link.mac),
             mtu: self.mtu.map(|_| link.mtu),

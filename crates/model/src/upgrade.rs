@@ -4,7 +4,7 @@
 //! Those releases created fewer rules. So if a network's comments have these words, CHECK does not report that the
 //! network lacks rules.
 
-use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, cut};
+use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, truncate};
 
 /// The words in a firewall comment that mark the object as taken over from an earlier release. They follow the
 /// comment's leading hashes (the tag). Do not change the words: 0.1.0 writes them, too.
@@ -16,7 +16,9 @@ impl OwnerTag {
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(TAG_LENGTH) {
-            Some((tag, names)) if !Self::is_outdated(comment) => cut(format!("{tag}{OUTDATED}{names}"), MAX_COMMENT),
+            Some((tag, names)) if !Self::is_outdated(comment) => {
+                truncate(format!("{tag}{OUTDATED}{names}"), MAX_COMMENT)
+            }
             _ => comment.to_owned(),
         }
     }

@@ -16,14 +16,14 @@ use system::socket::{self, Framing};
 
 use crate::delegate::refuse_to_be_ipam;
 
-/// Opens the connection to the kernel and parses the configuration with `parse`. `kind` is the plugin's type.
+/// Opens the connection to the kernel and parses the configuration with `parse`.
 pub(crate) fn open<T>(
-    kind: &str,
+    plugin_type: &str,
     request: &Request,
     sandbox: Option<Sandbox>,
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
-    refuse_to_be_ipam(kind)?;
+    refuse_to_be_ipam(plugin_type)?;
     // ADD saves the sandbox's path for cnm's DNS server, which listens in the sandbox. A CHECK or REPAIR that examines
     // only the host's objects (`is_host_only`) must not replace the saved path.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
@@ -69,12 +69,16 @@ pub(crate) fn owner(request: &Request) -> Owner {
 }
 
 /// Opens the sandbox for ADD and CHECK. Returns `None` if the plugin attaches containers to the host's network
-/// namespace. `kind` is the plugin's type.
+/// namespace.
 ///
 /// # Errors
-/// Code 8 if there is no such network namespace, or if it is the host's and the plugin needs a separate one
-/// (`isolation`), or vice versa.
-pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) -> Result<Option<Sandbox>, Error> {
+/// `Code::InvalidNetns` if there is no such network namespace, or if it is the host's and the plugin needs a separate
+/// one (`isolation`), or vice versa.
+pub(crate) fn open_sandbox(
+    request: &Request,
+    isolation: Isolation,
+    plugin_type: &str,
+) -> Result<Option<Sandbox>, Error> {
     let path = request.netns.as_deref().unwrap_or_default();
     match (isolation, open_netns(request, path)) {
         (Isolation::Private, Ok(sandbox)) => Ok(Some(sandbox)),
@@ -82,7 +86,7 @@ pub(crate) fn open_sandbox(request: &Request, isolation: Isolation, kind: &str) 
         (Isolation::Host, Err(SandboxError::HostNetns)) => Ok(None),
         (Isolation::Host, Ok(_)) => Err(Error::new(
             Code::InvalidNetns,
-            format!("networks of type {kind} use the host's network namespace, and {path} is another one"),
+            format!("networks of type {plugin_type} use the host's network namespace, and {path} is another one"),
         )
         .with_details("start the container in the host's network namespace, or give the container a bridge network")),
         (_, Err(error)) => Err(Error::new(Code::InvalidNetns, format!("failed to open netns {path:?}: {error}"))
@@ -95,18 +99,18 @@ fn open_netns(request: &Request, path: &str) -> Result<Sandbox, SandboxError> {
     if request.netns_override { Sandbox::open_allowing_host(path) } else { Sandbox::open(path) }
 }
 
-/// Opens the sandbox for DEL. If it does not exist any more, its links were deleted with it, and that is not an error.
+/// Opens the sandbox for DEL. Returns `None` if it cannot be opened, usually because it was deleted with its links.
 ///
-/// If `CNI_NETNS` is the host's network namespace, DEL must not delete links there. Then this returns no sandbox, and
-/// an error.
-pub(crate) fn remaining_sandbox(request: &Request, isolation: Isolation) -> (Option<Sandbox>, Result<(), Error>) {
+/// # Errors
+/// If `CNI_NETNS` is the host's network namespace and the plugin needs a separate one. DEL must not delete links there.
+pub(crate) fn open_sandbox_for_del(request: &Request, isolation: Isolation) -> Result<Option<Sandbox>, Error> {
     match request.netns.as_deref().map(|path| open_netns(request, path)) {
-        Some(Ok(sandbox)) => (Some(sandbox), Ok(())),
-        Some(Err(SandboxError::HostNetns)) if isolation == Isolation::Private => (None, Err(same_netns_error())),
+        Some(Ok(sandbox)) => Ok(Some(sandbox)),
+        Some(Err(SandboxError::HostNetns)) if isolation == Isolation::Private => Err(same_netns_error()),
         Some(Err(
             SandboxError::HostNetns | SandboxError::Missing | SandboxError::NotANetns | SandboxError::Unreadable(_),
         ))
-        | None => (None, Ok(())),
+        | None => Ok(None),
     }
 }
 
@@ -136,8 +140,9 @@ pub(crate) fn problems(request: &Request) -> Problems {
     if request.asks_for_all_problems() { Problems::All } else { Problems::OfAdd }
 }
 
-/// Changes the code of an internal error to 50. In a response to STATUS, that code means that ADD would fail.
-pub(crate) fn unavailable(error: Error) -> Error {
+/// Changes the code of an internal error to `NotAvailable`. In a response to STATUS, that code means that ADD would
+/// fail.
+pub(crate) fn internal_to_not_available(error: Error) -> Error {
     match error.code {
         Code::Internal => Error { code: Code::NotAvailable, ..error },
         _ => error,

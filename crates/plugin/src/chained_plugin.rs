@@ -64,11 +64,10 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
-        // `opened` is an error if `CNI_NETNS` is the host's namespace. Clean up anyway, and report the error last.
-        let (sandbox, opened) = call::remaining_sandbox(request, Isolation::Private);
-        let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let mut failures = Failures::default();
-        failures.add(opened);
+        // If `CNI_NETNS` wrongly names the host's namespace, clean up without a sandbox, and fail afterwards.
+        let sandbox = failures.or_default(call::open_sandbox_for_del(request, Isolation::Private));
+        let (mut linux, plugin) = open::<C>(request, sandbox)?;
         // An invalid prevResult must not prevent the cleanup.
         let previous = request.prev_result().unwrap_or_default();
         failures.add(del_chained(&plugin, &mut linux, &call::owner(request), previous));
@@ -100,8 +99,7 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
-        // `unavailable` gives an internal error the code 50, which means that ADD would fail.
-        let (mut linux, plugin) = open::<C>(request, None).map_err(call::unavailable)?;
+        let (mut linux, plugin) = open::<C>(request, None).map_err(call::internal_to_not_available)?;
         check_needs(&mut linux, plugin.needs(), call::problems(request))
     }
 }

@@ -19,26 +19,26 @@ use lifecycle::Ipam;
 use system::file::copy_identity;
 use system::process::{Call, Limits, own_path, run};
 
-/// Finds the executable of a plugin: the first file `kind` in the directories of `path` (separated by `:`, like
+/// Finds the executable of a plugin: the first file `plugin_type` in the directories of `path` (separated by `:`, like
 /// `CNI_PATH`).
 ///
 /// Like the reference plugins, it does not check whether the file is executable.
 ///
 /// # Errors
-/// Code 999 with the text of the reference plugins, if `kind` is not a valid name or was not found.
-pub fn find(path: &str, kind: &str) -> Result<PathBuf, Error> {
-    find_with_metadata(path, kind).map(|(program, _)| program)
+/// `Code::Internal` with the text of the reference plugins, if `plugin_type` is not a valid name or was not found.
+pub fn find(path: &str, plugin_type: &str) -> Result<PathBuf, Error> {
+    find_with_metadata(path, plugin_type).map(|(program, _)| program)
 }
 
 /// Finds the executable of a plugin like [`find`], and returns its metadata, too.
-fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Error> {
-    if kind.is_empty() {
+fn find_with_metadata(path: &str, plugin_type: &str) -> Result<(PathBuf, Metadata), Error> {
+    if plugin_type.is_empty() {
         return Err(
             Error::internal("no plugin name provided").with_details("set \"type\" in the network configuration")
         );
     }
-    if kind.contains('/') {
-        return Err(Error::internal(format!("invalid plugin name: {kind}"))
+    if plugin_type.contains('/') {
+        return Err(Error::internal(format!("invalid plugin name: {plugin_type}"))
             .with_details("\"type\" must be the name of a file in CNI_PATH, without a directory"));
     }
     // Skip empty entries, which would make the search look in the current directory.
@@ -49,14 +49,16 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
     }
     directories
         .iter()
-        .map(|directory| Path::new(directory).join(kind))
+        .map(|directory| Path::new(directory).join(plugin_type))
         .find_map(|program| {
             let metadata = fs::metadata(&program).ok().filter(Metadata::is_file)?;
             Some((program, metadata))
         })
         .ok_or_else(|| {
-            Error::internal(format!("failed to find plugin {kind:?} in path [{}]", directories.join(" ")))
-                .with_details(format!("install {kind} into one of these directories, or add its directory to CNI_PATH"))
+            Error::internal(format!("failed to find plugin {plugin_type:?} in path [{}]", directories.join(" ")))
+                .with_details(format!(
+                    "install {plugin_type} into one of these directories, or add its directory to CNI_PATH"
+                ))
         })
 }
 
@@ -67,7 +69,7 @@ fn find_with_metadata(path: &str, kind: &str) -> Result<(PathBuf, Metadata), Err
 /// # Errors
 /// - The error that the plugin prints, with its code, message and details.
 /// - If the plugin fails without printing an error, the message that libcni would report.
-/// - Code 999 if the plugin cannot be started.
+/// - `Code::Internal` if the plugin cannot be started.
 pub fn execute(program: &Path, variables: &[(&str, &str)], stdin: &[u8]) -> Result<Vec<u8>, Error> {
     let call = Call { variables, stdin, ..Call::new(program) };
     let output =
@@ -109,15 +111,15 @@ pub fn ask_for_keys(program: &Path) -> Option<Vec<String>> {
 /// would execute itself without end.
 const DELEGATED: &str = "CNM_DELEGATED";
 
-/// Checks that this network plugin was not called as an IPAM plugin. `kind` is its type.
+/// Checks that this network plugin was not called as an IPAM plugin.
 ///
 /// # Errors
-/// Code 7 if another plugin has called this one for IPAM.
-pub(crate) fn refuse_to_be_ipam(kind: &str) -> Result<(), Error> {
+/// `Code::InvalidConfig` if another plugin has called this one for IPAM.
+pub(crate) fn refuse_to_be_ipam(plugin_type: &str) -> Result<(), Error> {
     if std::env::var_os(DELEGATED).is_none() {
         return Ok(());
     }
-    Err(Error::config(format!("ipam.type: {kind} is not an IPAM plugin")).with_details("use host-local"))
+    Err(Error::config(format!("ipam.type: {plugin_type} is not an IPAM plugin")).with_details("use host-local"))
 }
 
 /// The IPAM plugin of a network, and the request that it gets.
@@ -132,7 +134,7 @@ pub(crate) struct Delegate<'a> {
 }
 
 impl<'a> Delegate<'a> {
-    /// Finds the IPAM plugin named `kind` in the directories of `CNI_PATH`.
+    /// Finds the IPAM plugin named `plugin_type` in the directories of `CNI_PATH`.
     ///
     /// `built_in` lists the plugins that are compiled into the running executable. Such a plugin is called in-process
     /// if the file in `CNI_PATH` is that executable, or a copy of it.
@@ -141,12 +143,12 @@ impl<'a> Delegate<'a> {
     /// See [`find`].
     pub(crate) fn find(
         request: Cow<'a, Request>,
-        kind: &str,
+        plugin_type: &str,
         built_in: &[&'a (dyn Plugin + Sync)],
     ) -> Result<Self, Error> {
-        let (program, metadata) = find_with_metadata(&request.path, kind)?;
+        let (program, metadata) = find_with_metadata(&request.path, plugin_type)?;
         // `host-local-ipam` is another name for `host-local`.
-        let name = kind.strip_suffix("-ipam").unwrap_or(kind);
+        let name = plugin_type.strip_suffix("-ipam").unwrap_or(plugin_type);
         let cnm_plugin = built_in.iter().copied().find(|plugin| plugin.name() == name);
         let has_cnm_name = cnm_plugin.is_some();
         let built_in = if has_cnm_name && is_own_executable(&metadata) { cnm_plugin } else { None };

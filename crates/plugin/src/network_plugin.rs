@@ -31,12 +31,12 @@ impl<D: Driver> NetworkPlugin<D> {
 
     /// Finds the IPAM plugin of the configuration, if it names one.
     fn ipam<'a>(&self, driver: &D, request: &'a Request) -> Result<Option<Delegate<'a>>, Error> {
-        let Some(kind) = driver.ipam() else { return Ok(None) };
+        let Some(plugin_type) = driver.ipam() else { return Ok(None) };
         let request = match driver.ipam_conf() {
             Some(ipam) => Cow::Owned(request.with_ipam(ipam.clone())),
             None => Cow::Borrowed(request),
         };
-        Delegate::find(request, kind, self.built_in_ipam).map(Some)
+        Delegate::find(request, plugin_type, self.built_in_ipam).map(Some)
     }
 
     /// Finds the IPAM plugin like [`Self::ipam`], but returns `None` for a third-party plugin if the request sets
@@ -98,15 +98,13 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     }
 
     fn del(&self, request: &Request) -> Result<(), Error> {
-        // `opened` is an error if `CNI_NETNS` wrongly names the host's namespace. DEL then continues without a sandbox.
-        let (sandbox, opened) = call::remaining_sandbox(request, D::ISOLATION);
-        let (mut linux, driver) = open::<D>(request, sandbox)?;
         let mut failures = Failures::default();
-        failures.add(opened);
+        // If `CNI_NETNS` wrongly names the host's namespace, clean up without a sandbox, and fail afterwards.
+        let sandbox = failures.or_default(call::open_sandbox_for_del(request, D::ISOLATION));
+        let (mut linux, driver) = open::<D>(request, sandbox)?;
 
         let owner = call::owner(request);
-        // The MAC address is a placeholder: this call only asks whether the driver creates a link.
-        let has_link = driver.endpoint(&owner, Mac([0; 6])).link.is_some();
+        let has_link = driver.endpoint(&owner, Mac::PLACEHOLDER).link.is_some();
         // If this DEL deletes the container's link, lock the endpoint, so that a concurrent repair restores nothing.
         // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
@@ -153,8 +151,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
     }
 
     fn status(&self, request: &Request) -> Result<(), Error> {
-        let (mut linux, driver) = open::<D>(request, None).map_err(call::unavailable)?;
-        let ipam = self.permitted_ipam(&driver, request).map_err(call::unavailable)?;
+        let (mut linux, driver) = open::<D>(request, None).map_err(call::internal_to_not_available)?;
+        let ipam = self.permitted_ipam(&driver, request).map_err(call::internal_to_not_available)?;
         verbs(&driver, ipam.as_ref()).with_request(request).status(&mut linux, call::problems(request))
     }
 }

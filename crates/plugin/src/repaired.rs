@@ -26,7 +26,7 @@ use system::user_namespace::run_path;
 /// `/run`.
 const DIRECTORIES: [&str; 2] = ["/run/cnm-repaired", "/var/lib/cni/repaired"];
 /// The extension of a cleanup file while it is being written.
-const TEMPORARY: &str = "new";
+const TEMPORARY_EXTENSION: &str = "new";
 
 /// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
@@ -57,7 +57,13 @@ fn record_in(directory: &str, owner: &Owner, cleanups: &[Cleanup]) -> io::Result
     recorded.retain(|cleanup| !cleanups.contains(cleanup));
     let lines: String = cleanups.iter().chain(&recorded).map(|cleanup| print(cleanup) + "\n").collect();
     let text = format!("{} {}\n{lines}", owner.container, owner.ifname);
-    file::replace(&path, &path.with_extension(TEMPORARY), text.as_bytes(), Access::Private, Durability::Volatile)
+    file::replace(
+        &path,
+        &path.with_extension(TEMPORARY_EXTENSION),
+        text.as_bytes(),
+        Access::Private,
+        Durability::Volatile,
+    )
 }
 
 /// DEL: removes the objects that REPAIR has listed in the endpoint's cleanup file, and then deletes the file.
@@ -81,7 +87,7 @@ pub(crate) fn clean_up_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[
             if !name.starts_with(&OwnerTag::network_hash(network)) {
                 continue;
             }
-            // Strip the extension `TEMPORARY`, so that a half-written file is cleaned up, too.
+            // Strip `TEMPORARY_EXTENSION`, so that a half-written file is cleaned up, too.
             let path = directory.join(name).with_extension("");
             if read(&path).is_none_or(|(attachment, _)| !valid.contains(&attachment)) {
                 failures.add(execute(kernel, network, &path));
@@ -97,7 +103,7 @@ fn execute(kernel: &mut dyn Kernel, network: &str, path: &Path) -> Result<(), Er
         lifecycle::clean_up(&cleanups, kernel, &Owner::new(network, container_id, ifname))?;
     }
 
-    for path in [&path.with_extension(TEMPORARY), path].into_iter().filter(|path| path.exists()) {
+    for path in [&path.with_extension(TEMPORARY_EXTENSION), path].into_iter().filter(|path| path.exists()) {
         match file::remove(path) {
             // Ignore EROFS: some runtimes see /run read-only. The file may stay, because repeating the cleanups is
             // harmless.

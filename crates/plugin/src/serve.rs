@@ -45,8 +45,8 @@ pub fn serve_by_name(plugins: &[&dyn Plugin], aliases: &[(&str, &str)]) -> ExitC
     }
 
     let name = Path::new(&started_as).file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let kind = aliases.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, kind)| kind);
-    if let Some(plugin) = plugins.iter().find(|plugin| plugin.name() == kind) {
+    let plugin_type = aliases.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, plugin_type)| plugin_type);
+    if let Some(plugin) = plugins.iter().find(|plugin| plugin.name() == plugin_type) {
         return serve(*plugin);
     }
 

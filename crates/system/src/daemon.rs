@@ -171,13 +171,13 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
     let watch = move || {
         // The inode, size and ctime of the last new binary that did not work, so that it is tested and logged only
         // once.
-        let mut refused = None;
+        let mut rejected_file = None;
         loop {
             #[expect(clippy::disallowed_methods, reason = "polls, because Linux limits each user's inotify instances")]
             thread::sleep(UPGRADE_INTERVAL);
             let Ok(file) = fs::metadata(&path) else { continue };
-            let state = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
-            if (file.dev(), file.ino()) == (running.dev(), running.ino()) || state == refused {
+            let file_identity = Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+            if (file.dev(), file.ino()) == (running.dev(), running.ino()) || file_identity == rejected_file {
                 continue;
             }
             if !programs::is_own_daemon(&path) {
@@ -195,7 +195,7 @@ pub fn watch_binary(notify: impl FnOnce(NewBinary) + Send + 'static) {
                      `{path} --version` to see why, and reinstall cnm"
                 ));
             }
-            refused = state;
+            rejected_file = file_identity;
         }
     };
     if let Err(error) = thread::Builder::new().stack_size(256 << 10).spawn(watch) {

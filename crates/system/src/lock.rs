@@ -201,13 +201,13 @@ fn open(path: &str) -> Result<File, KernelError> {
         Err(error) if error.raw_os_error() == Some(libc::ELOOP) => options.open(run_path(path)),
         opened => opened,
     };
-    let other = path.replacen("/run/", FALLBACK_DIRECTORY, 1);
+    let fallback_path = path.replacen("/run/", FALLBACK_DIRECTORY, 1);
     if let Err(error) = &opened
         && error.kind() == io::ErrorKind::ReadOnlyFilesystem
-        && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&other))
+        && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&fallback_path))
     {
         eprintln!(
-            "warning: /run is read-only; the lock is {other}, which plugins that can write to /run do not see; make \
+            "warning: /run is read-only; the lock is {fallback_path}, which plugins that can write to /run do not see; make \
              /run writable for the runtime, so that all plugins share one lock"
         );
         return Ok(file);
@@ -240,7 +240,7 @@ fn acquire(file: &File, lock: Lock, limit: Duration) -> io::Result<()> {
     }
     // For `F_OFD_SETLK`, the kernel does not show which process holds the lock.
     let holder = match lock {
-        Lock::File(_) => holder(file),
+        Lock::File(_) => describe_lock_holder(file),
         Lock::Byte(..) => None,
     };
     let text = format!(
@@ -276,7 +276,7 @@ impl Alarm {
 }
 
 /// The process that holds an flock(2) on the file, as `process 1234 (bridge)`.
-fn holder(file: &File) -> Option<String> {
+fn describe_lock_holder(file: &File) -> Option<String> {
     let data = file.metadata().ok()?;
     let id = format!("{:02x}:{:02x}:{}", libc::major(data.dev()), libc::minor(data.dev()), data.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();

@@ -3,7 +3,8 @@
 //! Unless [`Call::outlives_parent`] is set, a child is killed when its parent ends. A child inherits only the file
 //! descriptors 0 to 2.
 //!
-//! [`run`] returns when the child has ended, even if input is left unread, or a grandchild keeps the output pipes open.
+//! [`run`] blocks only until the child has ended, even if input is left unread, or a grandchild keeps the output pipes
+//! open.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -270,14 +271,14 @@ impl<'a> Pipes<'a> {
     fn transfer(mut self) -> io::Result<(Vec<u8>, Vec<u8>)> {
         self.write()?;
         loop {
-            let [stdin, stdout, stderr, has_ended] = self.wait()?;
-            if stdin {
+            let [is_stdin_ready, is_stdout_ready, is_stderr_ready, has_ended] = self.wait()?;
+            if is_stdin_ready {
                 self.write()?;
             }
-            if stdout || has_ended {
+            if is_stdout_ready || has_ended {
                 read(&mut self.stdout, &mut self.stdout_bytes, self.output_limit)?;
             }
-            if stderr || has_ended {
+            if is_stderr_ready || has_ended {
                 read(&mut self.stderr, &mut self.stderr_bytes, self.output_limit)?;
             }
             let output_closed = self.stdout.is_none() && self.stderr.is_none();

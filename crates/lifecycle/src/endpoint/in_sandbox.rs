@@ -12,8 +12,8 @@ use std::collections::HashSet;
 use cni::{Error, Interface};
 use model::errno::{ENODEV, ESRCH};
 use model::{
-    Change, HostLock, Kernel, Link, LinkLifetime, LinkName, LinkSpec, LockMode, LockableKernel, Netns, Network,
-    OtherNetns, Owner, OwnerTag, Route, compare_link, network_group,
+    ALL_LINKS, Change, HostLock, Kernel, Link, LinkLifetime, LinkName, LinkSpec, LockMode, LockableKernel, Netns,
+    Network, OtherNetns, Owner, OwnerTag, Route, compare_link, network_group,
 };
 
 use super::check_mac;
@@ -78,8 +78,7 @@ fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner, spec: &LinkSpec) ->
     // Accept a link without cnm's alias, too: it comes from a reference plugin, or from an ADD that was killed.
     links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_none_or(|other| other == tag));
     if links.is_empty() {
-        // The master index 0 selects all links.
-        links = kernel.links(Netns::Sandbox, 0)?;
+        links = kernel.links(Netns::Sandbox, ALL_LINKS)?;
         links.retain(|link| link.is_a(&spec.kind) && OwnerTag::read(&link.alias).is_some_and(|other| other == tag));
     }
     let changes: Vec<Change> = links.iter().map(|link| Change::DeleteLink(LinkName::Index(link.index))).collect();
@@ -159,13 +158,13 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Checks that the container's link matches `spec`, and has the MAC address of `inner`, its entry in prevResult. A
+/// Checks that the container's link matches `spec`, and has the MAC address of `recorded`, its entry in prevResult. A
 /// missing alias is accepted, because the reference plugins set none.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
     spec: &LinkSpec,
-    inner: Option<&Interface>,
+    recorded: Option<&Interface>,
     scope: Scope,
 ) -> Result<(), Error> {
     let object = format!("{} {} in the sandbox", spec.kind.name(), spec.name);
@@ -190,7 +189,7 @@ pub(crate) fn check(
     if OwnerTag::read(&link.alias).is_some_and(|tag| tag != owner.tag()) {
         return Err(drift(object, format!("belongs to another container or network: its alias is {:?}", link.alias)));
     }
-    check_mac(&object, &link, inner)
+    check_mac(&object, &link, recorded)
 }
 
 /// Looks up the endpoint's link in the sandbox by name. Fails if the link is missing.

@@ -11,8 +11,8 @@ pub(crate) mod on_host;
 use cni::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
-    CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec, LockMode,
-    LockableKernel, Netns, Network, OtherNetns, Owner, OwnerTag, SearchResult,
+    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec,
+    LockMode, LockableKernel, Netns, Network, OtherNetns, Owner, OwnerTag, SearchResult,
 };
 
 use crate::errors::{after_cleanup, drift};
@@ -27,7 +27,7 @@ pub(crate) const fn is_moved(link: &LinkSpec) -> bool {
 }
 
 /// How often ADD tries to create the endpoint's link. A concurrent GC may delete the bridge before it has a port.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// Creates the network's missing shared objects, such as the bridge, and then the container's `link`. Returns the index
 /// of `link` if it is on the host.
@@ -41,7 +41,7 @@ pub(crate) fn create(
     link: Option<&LinkSpec>,
 ) -> Result<Option<u32>, Error> {
     if let Some(LinkSpec { kind: LinkKind::Moved { from }, .. }) = link {
-        return moved::take(kernel, owner, from).map(|()| None);
+        return moved::move_into_sandbox(kernel, owner, from).map(|()| None);
     }
 
     // In two cases, a concurrent DEL or GC could delete what this ADD has just created, so take the host lock:
@@ -72,7 +72,7 @@ fn create_link(
     owner: &Owner,
     link: Option<&LinkSpec>,
 ) -> Result<Option<u32>, Error> {
-    let mut tries = TRIES;
+    let mut attempts_left = MAX_ATTEMPTS;
     loop {
         resources::ensure_all(session, &owner.network, network.lifetime, &network.resources)?;
         let Some(link) = link else { return Ok(None) };
@@ -89,10 +89,10 @@ fn create_link(
             spec.temporary_name = Some(owner.temporary_link());
         }
 
-        tries -= 1;
+        attempts_left -= 1;
         match session.kernel.create(&spec) {
             Ok(created) => {
-                remember(session, &spec, created);
+                cache_created_link(session, &spec, created);
                 return match spec.netns {
                     Netns::Host => Ok(Some(created.index)),
                     Netns::Sandbox => in_sandbox::set_alias(session, owner, &spec, created.index).map(|()| None),
@@ -101,14 +101,14 @@ fn create_link(
             Err(error) if error.errno == EEXIST => return Err(name_taken(session, owner, &spec, error)),
             Err(error) if error.errno == EXFULL => return Err(bridge_is_full(&spec)),
             // A concurrent call has deleted the bridge. Clear the link cache, so that the next try creates it again.
-            Err(error) if error.errno == ENODEV && tries > 0 => session.forget(),
+            Err(error) if error.errno == ENODEV && attempts_left > 0 => session.clear_cache(),
             Err(error) => return Err(link_errors::refused_by_parent(session, &spec, error)),
         }
     }
 }
 
 /// Adds a new link, and its veth peer if it has one, to the session's cache.
-fn remember(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
+fn cache_created_link(session: &mut Session<'_>, spec: &LinkSpec, created: CreatedLink) {
     let CreatedLink { index, peer_index, .. } = created;
     let Some(peer) = &spec.peer else {
         // Use the MAC address and MTU that the kernel reports: a passthru macvlan gets its parent's MAC address.
@@ -147,20 +147,21 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
     let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index;
 
-    // Find the interface that has the VLAN ID, so that the message can name it. The master index 0 selects all links.
-    let links = session.kernel.links(parent.netns, 0).unwrap_or_default();
+    // Find the interface that has the VLAN ID, so that the message can name it.
+    let links = session.kernel.links(parent.netns, ALL_LINKS).unwrap_or_default();
     let local_vlan = links.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
-    let elsewhere = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
-    let holder = match (local_vlan, session.kernel.find_in_other_netns(Some(spec.kind.name()), elsewhere)) {
-        (Some(link), _) => link.name,
-        (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
-        _ => "an interface in another network namespace".into(),
-    };
+    let has_vlan_in_other_netns = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
+    let existing_vlan =
+        match (local_vlan, session.kernel.find_in_other_netns(Some(spec.kind.name()), has_vlan_in_other_netns)) {
+            (Some(link), _) => link.name,
+            (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
+            _ => "an interface in another network namespace".into(),
+        };
 
     let msg = format!(
         "failed to create vlan: {} has an interface for this VLAN already, {}",
         parent.name,
-        holder.escape_debug()
+        existing_vlan.escape_debug()
     );
     Error::internal(format!("{msg}: {error}")).with_details(
         "each VLAN can have one container on a host; for more, use macvlan with the VLAN interface as master",

@@ -8,16 +8,17 @@
 use std::collections::HashSet;
 
 use cni::Error;
+use model::configuration::MAX_LINK_NAME;
 use model::errno::{EEXIST, ENODEV};
 use model::{
-    Change, HostLock, HostSettings, Kernel, KernelError, Link, LinkName, LockMode, LockableKernel, Netns, Owner,
-    OwnerTag, network_group,
+    ALL_LINKS, Change, HostLock, HostSettings, Kernel, KernelError, Link, LinkName, LockMode, LockableKernel, Netns,
+    Owner, OwnerTag, network_group,
 };
 
 use crate::errors::{Failures, after_cleanup, apply_all};
 
 /// Moves the host's link `device` into the sandbox. If that fails, the link's settings on the host are restored.
-pub(super) fn take(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
+pub(super) fn move_into_sandbox(kernel: &mut dyn LockableKernel, owner: &Owner, device: &str) -> Result<(), Error> {
     // Hold the lock from setting the link's alias until the link is in the sandbox. No other call can then see this ADD
     // half done. So a link that is on the host and has cnm's alias is left over from an earlier container, and may be
     // taken.
@@ -58,9 +59,9 @@ fn find(kernel: &mut dyn Kernel, device: &str) -> Result<Link, Error> {
         None => {
             // When a sandbox is deleted, the kernel moves the link back to the host, possibly under another name. Find
             // the link by its alias, in which ADD has saved the original name.
-            let links = kernel.links(Netns::Host, 0)?;
-            let mut left = links.iter().filter_map(|link| Some((link, HostSettings::read(&link.alias)?)));
-            let (link, settings) = left.find(|(_, settings)| settings.name == device).ok_or_else(missing)?;
+            let links = kernel.links(Netns::Host, ALL_LINKS)?;
+            let mut returned_links = links.iter().filter_map(|link| Some((link, HostSettings::read(&link.alias)?)));
+            let (link, settings) = returned_links.find(|(_, settings)| settings.name == device).ok_or_else(missing)?;
             restore(kernel, link, &settings)?;
             settings.name
         }
@@ -82,8 +83,8 @@ pub(crate) fn give_back(kernel: &mut dyn LockableKernel, owner: &Owner, failures
 fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let tag = owner.tag();
     if kernel.has_sandbox() {
-        // Search all links of the sandbox (0: with any master) for the link that cnm or the reference plugin has moved.
-        for link in kernel.links(Netns::Sandbox, 0)? {
+        // Search all links of the sandbox for the link that cnm or the reference plugin has moved.
+        for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
             let name = match HostSettings::read(&link.alias) {
                 Some(settings) if OwnerTag::read(&link.alias).as_ref() == Some(&tag) => settings.name,
                 None if link.name == owner.ifname && is_from_reference_plugin(&link) => link.alias.clone(),
@@ -104,7 +105,7 @@ fn give_back_locked(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error>
 /// Whether the reference plugin `host-device` seems to have moved the link. That plugin stores the link's original name
 /// in the alias, so this tests whether the alias looks like an interface name.
 fn is_from_reference_plugin(link: &Link) -> bool {
-    !link.alias.is_empty() && link.alias.len() <= 15 && !link.alias.contains(['/', ':', ' '])
+    !link.alias.is_empty() && link.alias.len() <= MAX_LINK_NAME && !link.alias.contains(['/', ':', ' '])
 }
 
 /// GC: restores the original name and settings of links that the kernel has moved back to the host from a deleted
@@ -116,13 +117,13 @@ pub(crate) fn remove_invalid(kernel: &mut dyn LockableKernel, network: &str, val
     restore_host_links(lock.kernel(), &|tag| tag.network == network && !valid.contains(tag))
 }
 
-/// Restores the original settings of host links that still have cnm's alias from an attachment. `wanted` selects the
-/// attachments.
-fn restore_host_links(kernel: &mut dyn Kernel, wanted: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
+/// Restores the original settings of host links that still have cnm's alias from an attachment. `is_selected` selects
+/// the attachments.
+fn restore_host_links(kernel: &mut dyn Kernel, is_selected: &dyn Fn(&OwnerTag) -> bool) -> Result<(), Error> {
     let mut failures = Failures::default();
-    for link in kernel.links(Netns::Host, 0)? {
+    for link in kernel.links(Netns::Host, ALL_LINKS)? {
         if let Some(settings) = HostSettings::read(&link.alias)
-            && OwnerTag::read(&link.alias).is_some_and(|tag| wanted(&tag))
+            && OwnerTag::read(&link.alias).is_some_and(|tag| is_selected(&tag))
         {
             failures.add(restore(kernel, &link, &settings));
         }

@@ -19,12 +19,12 @@ use crate::deletion::{delete_links, delete_links_of_network};
 use crate::errors::{Failures, drift, missing};
 use crate::network::delete_if_unused;
 use crate::resources::bridge;
-use crate::resources::link::index_of_attached;
+use crate::resources::link::parent_or_master_index;
 use crate::session::Session;
 use crate::veth::host_end;
 
-/// Deletes an endpoint. `link` is its host-side veth, if that exists. `known` describes its firewall rules, if the
-/// caller knows them.
+/// Deletes an endpoint. `link` is its host-side veth, if that exists. `known_intents` describes its firewall rules, if
+/// the caller knows them.
 ///
 /// The steps are:
 ///
@@ -37,19 +37,19 @@ pub(crate) fn delete(
     owner: &Owner,
     network: &Network,
     link: Option<&Link>,
-    known: Option<&[Intent]>,
+    known_intents: Option<&[Intent]>,
     failures: &mut Failures,
 ) {
     if let Some(link) = link {
         let index = || LinkName::Index(link.index);
         let leave = Change::Group(index(), leaving_group(&owner.network));
-        let mut answers = kernel.apply(Netns::Host, &[leave, Change::DisablePort(index())]);
+        let mut replies = kernel.apply(Netns::Host, &[leave, Change::DisablePort(index())]);
         // Ignore the result of disabling the port. It fails if the link has left the bridge, or if a daemon controls
         // the spanning tree. The link is deleted anyway.
-        answers.truncate(1);
-        failures.add_unless(&[ENODEV], answers);
+        replies.truncate(1);
+        failures.add_ignoring(&[ENODEV], replies);
     }
-    failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known));
+    failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
     // `stays` is set for networks that the host needs even without endpoints, such as an overlay with `ingress`.
     if !network.stays {
         failures.add(delete_if_unused(kernel, &owner.network, network));
@@ -83,20 +83,23 @@ pub(crate) fn find(
     if !kernel.has_sandbox() || spec.kind != LinkKind::Veth {
         return Ok(None);
     }
-    let Some(inner) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else { return Ok(None) };
-    let Some(outer) = host_end(kernel, &inner)? else { return Ok(None) };
+    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else {
+        return Ok(None);
+    };
+    let Some(host_veth) = host_end(kernel, &sandbox_end)? else { return Ok(None) };
     // Make sure that the pair belongs to this network. Either prevResult lists its host end, or that end has a
     // reference plugin's name and the expected master.
-    let is_recorded = previous
-        .is_some_and(|result| result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == outer.name));
+    let is_recorded = previous.is_some_and(|result| {
+        result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == host_veth.name)
+    });
     let is_attached = match &spec.master {
         Some(master) => {
             let master = kernel.link(Netns::Host, &LinkName::Name(master.clone()))?;
-            master.is_some_and(|master| master.index == outer.master)
+            master.is_some_and(|master| master.index == host_veth.master)
         }
-        None => outer.master == 0,
+        None => host_veth.master == 0,
     };
-    Ok((is_recorded || (is_attached && is_reference_name(&outer.name))).then_some(outer))
+    Ok((is_recorded || (is_attached && is_reference_name(&host_veth.name))).then_some(host_veth))
 }
 
 /// Whether a reference plugin has produced this result of ADD, judging by the name of the host's veth.
@@ -145,18 +148,19 @@ fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
 }
 
 /// Compares both ends of the endpoint's veth pair with `spec`, and returns the name of the host's end. That name
-/// differs from `spec.name` if the reference plugins created the pair. `inner` is the sandbox interface in `previous`.
+/// differs from `spec.name` if the reference plugins created the pair. `sandbox_end` is the sandbox interface in
+/// `previous`.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
     spec: &LinkSpec,
     previous: &AddResult,
-    inner: Option<&Interface>,
+    sandbox_end: Option<&Interface>,
     scope: Scope,
 ) -> Result<String, Error> {
     let link = find_recorded(session, spec, previous)?;
     let name = link.name.clone();
-    let master = index_of_attached(session, spec)?;
+    let master = parent_or_master_index(session, spec)?;
     let wanted = LinkSpec { name: name.clone(), ..spec.clone() };
     compare_link(&link, &wanted, master)
         .map_err(|difference| drift(format!("{} {name} on the host", spec.kind.name()), difference))?;
@@ -175,7 +179,7 @@ pub(crate) fn check(
         if peer.kind != LinkKind::Veth || peer.index != link.parent {
             return Err(drift(object, format!("is not the other end of {name}")));
         }
-        check_mac(&object, &peer, inner)?;
+        check_mac(&object, &peer, sandbox_end)?;
     }
     Ok(name)
 }

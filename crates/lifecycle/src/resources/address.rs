@@ -183,18 +183,18 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
     if let Some(route) = kernel.route_to(Netns::Host, address.addr())?
         && route.local
         && route.link != link.index
-        && let holder = kernel.link(Netns::Host, &LinkName::Index(route.link))?
+        && let other_link = kernel.link(Netns::Host, &LinkName::Index(route.link))?
         // Tolerate the address on a bridge that is down, such as another container engine's stale bridge. Such a bridge
         // has no subnet route that could compete.
-        && holder.as_ref().is_none_or(|holder| holder.up || !matches!(holder.kind, LinkKind::Bridge { .. }))
+        && other_link.as_ref().is_none_or(|other_link| other_link.up || !matches!(other_link.kind, LinkKind::Bridge { .. }))
     {
-        let holder = holder.map_or_else(|| format!("link {}", route.link), |holder| holder.name);
+        let other_link = other_link.map_or_else(|| format!("link {}", route.link), |other_link| other_link.name);
         let what = if matches!(link.kind, LinkKind::Bridge { .. }) {
             "failed to set bridge addr: the gateway address"
         } else {
             "the address"
         };
-        return Err(Error::config(format!("{what} {} of {name:?} is taken: {holder:?} has it", address.addr()))
+        return Err(Error::config(format!("{what} {} of {name:?} is taken: {other_link:?} has it", address.addr()))
             .with_details("give this network a subnet of its own, or remove the address from the other interface"));
     }
     Ok(())
@@ -210,7 +210,7 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     // The longest prefix wins: a new /24 may take traffic from an existing /16 or /24, but not from a /25.
     let may_be_diverted = |net: &IpNet| net.prefix_len() <= address.prefix_len();
     let subnets = other_addresses.iter().filter(|(_, net)| address.contains(&net.addr()) && may_be_diverted(net));
-    let mut lost: Vec<(u32, String)> =
+    let mut diverted: Vec<(u32, String)> =
         subnets.map(|(index, net)| (*index, format!("the host's address {net}"))).collect();
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
@@ -219,10 +219,10 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
         // is in none of the host's subnets, and has a /32 or /128 route. The new subnet cannot override such a route.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(may_be_diverted) {
-            lost.push((route.link, format!("the host's default gateway {gateway}")));
+            diverted.push((route.link, format!("the host's default gateway {gateway}")));
         }
     }
-    for (index, what) in lost {
+    for (index, what) in diverted {
         // Skip a link that is down: it has no routes, so the host has no connection there to lose.
         let Some(other) = kernel.link(Netns::Host, &LinkName::Index(index))?.filter(|other| other.up) else {
             continue;

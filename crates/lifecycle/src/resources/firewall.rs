@@ -4,7 +4,7 @@
 //! their endpoint or network does not exist any more.
 //!
 //! cnm finds the existing endpoints by their link aliases. The reference plugins set no such alias, so the rules of
-//! their running containers can look stale, too. `Untraceable` selects the networks in which such doubtful rules are
+//! their running containers can look stale, too. `DeleteUnproven` selects the networks in which such doubtful rules are
 //! deleted.
 
 use cni::Error;
@@ -13,7 +13,7 @@ use model::{HostLock, Intent, Kernel, KernelError, LinkName, LockMode, LockableK
 
 use crate::errors::{DRIFT, is_different};
 use crate::session::Session;
-use crate::stale_rules::{self, Untraceable};
+use crate::stale_rules::{self, DeleteUnproven};
 
 /// Returns the descriptions of the wanted firewall rules among `resources`.
 pub(crate) fn intents<'a>(resources: impl IntoIterator<Item = &'a Resource>) -> Vec<Intent> {
@@ -59,12 +59,12 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
     // reports the errors.
     match install_under_lock(kernel, owner, &without_waiting) {
         Err(error) if matches!(error.errno, EEXIST | EADDRINUSE) => {
-            let _ = stale_rules::delete(kernel, Untraceable::All);
+            let _ = stale_rules::delete(kernel, DeleteUnproven::InAllNetworks);
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
             install_under_lock(kernel, owner, intents)?;
         }
         Ok(()) if kernel.firewall().has_met_loaded_rules() => {
-            let _ = stale_rules::delete(kernel, Untraceable::OfOwnNetworks);
+            let _ = stale_rules::delete(kernel, DeleteUnproven::InCnmNetworks);
         }
         result => result?,
     }
@@ -80,7 +80,7 @@ pub(crate) fn refuse_conflicts(kernel: &mut dyn Kernel, owner: &Owner, intents: 
         return Ok(());
     }
 
-    let stale = stale_rules::find(kernel, Untraceable::All)?;
+    let stale = stale_rules::find(kernel, DeleteUnproven::InAllNetworks)?;
     // `holder` is the container or network that has the conflicting rule. An unknown holder never counts as stale.
     let lasting = conflicts.into_iter().find(|conflict| conflict.holder.as_ref().is_none_or(|id| !stale.contains(id)));
     lasting.map_or(Ok(()), |conflict| Err(conflict.error.into()))

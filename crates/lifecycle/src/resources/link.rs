@@ -104,29 +104,29 @@ fn check_usable(
     }
 
     // Do not compare these four settings, because `ensure` can correct them on an existing link.
-    let required = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
-    compare_link(link, &required, index_of_attached(session, spec)?)
+    let fixed_settings = LinkSpec { up: false, promisc: false, nf_call_iptables: false, mac: None, ..spec.clone() };
+    compare_link(link, &fixed_settings, parent_or_master_index(session, spec)?)
         .map_err(|difference| link_errors::unusable(link, spec, network, &difference))
 }
 
 /// Changes the MAC address of a bridge. If the bridge is up, makes the kernel announce the new address, so that the
 /// endpoints update their neighbour caches.
 fn change_mac(session: &mut Session<'_>, spec: &LinkSpec, link: &Link, mac: Mac) -> Result<(), Error> {
-    let mut announcements = Vec::new();
+    let mut notify_sysctls = Vec::new();
     for key in ["ipv4/conf/NAME/arp_notify", "ipv6/conf/NAME/ndisc_notify"] {
         let key = format!("net/{}", key.replace("NAME", &spec.name));
         if link.up && session.kernel.sysctl(Netns::Host, &key)?.as_deref() == Some("0") {
-            announcements.push(key);
+            notify_sysctls.push(key);
         }
     }
 
-    set_announcements(session, &announcements, "1");
+    set_notify_sysctls(session, &notify_sysctls, "1");
     let changed = session.apply(Netns::Host, Change::Mac(LinkName::Index(link.index), mac));
-    set_announcements(session, &announcements, "0");
+    set_notify_sysctls(session, &notify_sysctls, "0");
     Ok(changed?)
 }
 
-fn set_announcements(session: &mut Session<'_>, keys: &[String], value: &str) {
+fn set_notify_sysctls(session: &mut Session<'_>, keys: &[String], value: &str) {
     for key in keys {
         // Ignore errors: even if the bridge's new MAC address is not announced, the containers learn it by ARP or NDP
         // after 40 seconds.
@@ -144,7 +144,7 @@ pub(super) fn set_alias(session: &mut Session<'_>, network: &str, link: &Link) -
 }
 
 /// Returns the index of the parent or bridge that `spec` names, or 0 if it names none or that link does not exist.
-pub(crate) fn index_of_attached(session: &mut Session<'_>, spec: &LinkSpec) -> Result<u32, KernelError> {
+pub(crate) fn parent_or_master_index(session: &mut Session<'_>, spec: &LinkSpec) -> Result<u32, KernelError> {
     match spec.attached_to() {
         Some(name) => Ok(session.link(Netns::Host, name)?.map_or(0, |link| link.index)),
         None => Ok(0),
@@ -212,7 +212,7 @@ pub(super) fn repair(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), E
     }
     // Send the queued changes, and clear the session's link cache, which has the old settings.
     session.flush()?;
-    session.forget();
+    session.clear_cache();
     Ok(())
 }
 
@@ -272,6 +272,6 @@ pub(crate) fn require_foreign(
 pub(super) fn check(session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
     let object = || format!("{} {} on the host", spec.kind.name(), spec.name);
     let link = find(session, spec)?.ok_or_else(|| missing(object()))?;
-    let attached_to = index_of_attached(session, spec)?;
+    let attached_to = parent_or_master_index(session, spec)?;
     compare_link(&link, spec, attached_to).map_err(|difference| drift(object(), difference))
 }

@@ -7,8 +7,8 @@
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
 use model::{
-    KernelError, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OtherNetns, Owner, OwnerTag, Parent,
-    SearchResult, Vxlan, is_shared_group, shared_group,
+    ALL_LINKS, KernelError, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OtherNetns, Owner, OwnerTag,
+    Parent, SearchResult, Vxlan, is_shared_group, shared_group,
 };
 
 use crate::errors::NO_VLAN_FILTERING;
@@ -58,8 +58,7 @@ pub(crate) fn refuse_taken(session: &mut Session<'_>, spec: &LinkSpec) -> Result
     let (LinkKind::Vlan { id }, Some(Parent { name: parent, .. })) = (&spec.kind, &spec.parent) else { return Ok(()) };
     let parent_index = session.link(Netns::Host, parent).ok().flatten().map_or(0, |link| link.index);
     let has_id = |link: &Link| link.kind == spec.kind && link.parent == parent_index && link.parent_netns.is_none();
-    // The index 0 selects all links, instead of one bridge's ports.
-    match session.kernel.links(Netns::Host, 0).ok().and_then(|links| links.into_iter().find(has_id)) {
+    match session.kernel.links(Netns::Host, ALL_LINKS).ok().and_then(|links| links.into_iter().find(has_id)) {
         Some(link) => {
             Err(Error::config(format!("master: VLAN {id} of {parent} is there already, and its name is {}", link.name))
                 .with_details(format!("set the key `master` to {}", link.name)))
@@ -74,11 +73,11 @@ fn vni_taken(session: &mut Session<'_>, wanted: &Vxlan, network: &str, error: Ke
         LinkKind::Vxlan(vxlan) => vxlan.vni == wanted.vni && vxlan.port == wanted.port,
         _ => false,
     };
-    let links = session.kernel.links(Netns::Host, 0).unwrap_or_default();
-    let Some(holder) = links.iter().find(has_vni) else { return Error::from(error) };
-    let owner = other_network(holder, network).map(|owner| format!(" of {owner}")).unwrap_or_default();
+    let links = session.kernel.links(Netns::Host, ALL_LINKS).unwrap_or_default();
+    let Some(device) = links.iter().find(has_vni) else { return Error::from(error) };
+    let owner = other_network(device, network).map(|owner| format!(" of {owner}")).unwrap_or_default();
     let Vxlan { vni, port, .. } = wanted;
-    Error::config(format!("vni: {vni} on UDP port {port} is taken by the device {}{owner}", holder.name))
+    Error::config(format!("vni: {vni} on UDP port {port} is taken by the device {}{owner}", device.name))
         .with_details("give each network a VNI of its own, or remove that device")
 }
 
@@ -108,7 +107,7 @@ pub(crate) fn refused_by_parent(session: &mut Session<'_>, spec: &LinkSpec, erro
     };
     match error.errno {
         EBUSY => {
-            let Error { code, msg, details } = other_use(&spec.kind, &parent.name);
+            let Error { code, msg, details } = parent_in_use(&spec.kind, &parent.name);
             Error { code, msg: format!("{msg}: {error}"), details }
         }
         EINVAL => {
@@ -130,16 +129,16 @@ pub(crate) fn find_conflict(session: &mut Session<'_>, kind: &LinkKind, parent: 
         let master = session.kernel.link(parent.netns, &LinkName::Index(link.master)).ok()??;
         // A port of a bridge, bond or similar device cannot be the parent of a macvlan or ipvlan. A VRF's port can.
         if ["bridge", "bond", "team", "openvswitch"].contains(&master.kind.name()) {
-            return Some(other_use(kind, &parent.name));
+            return Some(parent_in_use(kind, &parent.name));
         }
     }
     let sibling = find_sibling(session, kind, parent)?;
-    if sibling.is_a(kind) { passthru_conflict(kind, parent, &sibling) } else { Some(other_use(kind, &parent.name)) }
+    if sibling.is_a(kind) { passthru_conflict(kind, parent, &sibling) } else { Some(parent_in_use(kind, &parent.name)) }
 }
 
 /// Returns the error for a parent that is in a bridge, or already has an ipvlan when a macvlan is wanted (or the
 /// reverse).
-fn other_use(kind: &LinkKind, parent: &str) -> Error {
+fn parent_in_use(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     let other_kind = if kind == "macvlan" { "an ipvlan" } else { "a macvlan" };
     Error::internal(format!("failed to create {kind}: {parent} has another use")).with_details(format!(
@@ -176,7 +175,7 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
     // A macvlan on top of a macvlan gets the lower macvlan's parent, and ipvlans behave alike.
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
     let is_on_parent = |link: &Link| is_macvlan_or_ipvlan(link) && link.parent == real_parent;
-    let local_links = session.kernel.links(parent.netns, 0).ok()?;
+    let local_links = session.kernel.links(parent.netns, ALL_LINKS).ok()?;
     if let Some(link) = local_links.into_iter().find(|link| is_on_parent(link) && link.parent_netns.is_none()) {
         return Some(link);
     }

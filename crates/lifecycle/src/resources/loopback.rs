@@ -2,7 +2,7 @@
 //! `lo`.
 
 use cni::Error;
-use model::{LinkName, Netns};
+use model::{ALL_LINKS, LinkName, Netns};
 
 use crate::errors::{drift, missing};
 use crate::session::Session;
@@ -25,8 +25,8 @@ pub(super) fn refuse_other_addresses(session: &mut Session<'_>) -> Result<(), Er
 
 /// Checks that the sandbox has no link but lo. Links that are down do not count: tunnel modules add a fallback device
 /// to every namespace.
-pub(super) fn check_alone(session: &mut Session<'_>) -> Result<(), Error> {
-    let links = session.kernel.links(Netns::Sandbox, 0)?;
+pub(super) fn check_only_loopback(session: &mut Session<'_>) -> Result<(), Error> {
+    let links = session.kernel.links(Netns::Sandbox, ALL_LINKS)?;
     if let Some(link) = links.iter().find(|link| link.name != "lo" && link.up) {
         return Err(drift(format!("link {} in the sandbox", link.name), "is up, but this network allows only lo"));
     }

@@ -117,7 +117,7 @@ pub(crate) fn check_all(session: &mut Session<'_>, resources: &[Resource]) -> Re
             Resource::VrfPort(port) => vrf::check(session, port)?,
             Resource::Dns(entry) => dns::check(session, entry)?,
             Resource::BridgeEntries(entries) => bridge::entries::check(session, entries)?,
-            Resource::OnlyLoopbackLink => loopback::check_alone(session)?,
+            Resource::OnlyLoopbackLink => loopback::check_only_loopback(session)?,
             // Do not check sysctls: the container is allowed to change its own.
             Resource::Sysctl(_) | Resource::ArpNotify { .. } | Resource::Ipv6 { .. } => {}
             Resource::Firewall(_) | Resource::OnlyLoopbackAddresses => {}
@@ -155,12 +155,12 @@ pub(crate) fn repair_all(session: &mut Session<'_>, resources: &[Resource]) -> R
     for resource in resources {
         let single = slice::from_ref(resource);
         // Clear the link cache: repairing the previous resource may have changed links.
-        session.forget();
+        session.clear_cache();
         if !is_different(check_all(session, single))? {
             continue;
         }
 
-        session.forget();
+        session.clear_cache();
         match resource {
             Resource::Address { netns, link, address } => address::repair(session, *netns, link, *address)?,
             _ => create_all(session, single)?,
@@ -179,7 +179,7 @@ pub(crate) fn repair_all_shared(
 ) -> Result<(), Error> {
     for resource in resources {
         let single = slice::from_ref(resource);
-        session.forget();
+        session.clear_cache();
         match resource {
             SharedResource::Link(spec) => link::repair(session, spec)?,
             SharedResource::Vlans { link, vlans, keep_default } if is_different(check_all_shared(session, single))? => {
@@ -189,7 +189,7 @@ pub(crate) fn repair_all_shared(
             _ => {}
         }
 
-        session.forget();
+        session.clear_cache();
         if let SharedResource::Address { link, address, force: _ } = resource {
             // Ignore `forceAddress`: a repair must not delete other addresses.
             address::ensure(session, link, *address, OnConflict::Fail)?;

@@ -4,7 +4,7 @@
 //! the device, such as a bridge, to which a link is enslaved.
 
 use cni::Error;
-use model::{Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
+use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
 
 use super::link::{self, is_created_by_cnm};
 use super::link_errors::check_mtu;
@@ -77,11 +77,10 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
 /// namespace is stacked on it. The caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
-    // The arguments 0 and `None` mean "no filter", so all links are searched. A namespace that cannot be listed counts
-    // as a user of the parent.
+    // `None` searches links of every kind. A namespace that cannot be listed counts as a user of the parent.
     let used = !is_created_by_cnm(parent)
         || parent.master != 0
-        || kernel.links(Netns::Host, 0)?.iter().any(uses)
+        || kernel.links(Netns::Host, ALL_LINKS)?.iter().any(uses)
         || kernel.find_in_other_netns(None, &mut |other: &OtherNetns| uses(&other.link))? != SearchResult::NotFound;
     if used {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! A queueing discipline (qdisc) can only delay outgoing packets. Traffic to the sandbox leaves through the host-side
 //! veth, so a qdisc on that veth limits it. Traffic from the sandbox is incoming on that veth, so it is redirected to
-//! an ifb device and limited by the ifb device's qdisc. In this file, `port` is the host-side veth.
+//! an ifb device and limited by the ifb device's qdisc.
 
 mod compare;
 mod ifb;
@@ -10,8 +10,9 @@ mod ifb;
 use cni::{AddResult, Error, Interface};
 use model::errno::{EEXIST, EINVAL, ENODEV, ENOENT};
 use model::{
-    Change, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName, Netns, Owner,
-    PacketAddress, QdiscChange, Qdiscs, RateLimit, RootQdisc, Shaping, SubnetFilter, UNLIMITED_CLASS, UNLIMITED_RATE,
+    Change, Classification, HtbClass, Kernel, KernelError, LIMITED_CLASS, LimitedTraffic, Link, LinkKind, LinkName,
+    Netns, Owner, PacketAddress, QdiscChange, Qdiscs, RateLimit, RootQdisc, Shaping, SubnetFilter, UNLIMITED_CLASS,
+    UNLIMITED_RATE,
 };
 
 use crate::errors::{Failures, apply_all};
@@ -30,18 +31,18 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
     // Send the session's queued changes first, because the code below uses the kernel directly.
     session.flush()?;
     let kernel = &mut *session.kernel;
-    let port = find_port(kernel, shaping)?;
+    let host_veth = find_host_veth(kernel, shaping)?;
     let ifb = match shaping.egress {
-        Some(_) => Some(ifb::create(kernel, &shaping.owner, port.mtu)?),
+        Some(_) => Some(ifb::create(kernel, &shaping.owner, host_veth.mtu)?),
         None => None,
     };
-    let changes = plan_changes(shaping, port.index, ifb.as_ref());
+    let changes = plan_changes(shaping, host_veth.index, ifb.as_ref());
     // If a qdisc already exists, delete the qdiscs of the earlier ADD and try once more.
-    if let Some(conflict) = send(kernel, &changes)? {
-        for index in [Some(port.index), ifb.as_ref().map(|ifb| ifb.index)].into_iter().flatten() {
-            delete_earlier_qdiscs(kernel, index, &port.name, &conflict)?;
+    if let Some(conflict) = apply_or_find_conflict(kernel, &changes)? {
+        for index in [Some(host_veth.index), ifb.as_ref().map(|ifb| ifb.index)].into_iter().flatten() {
+            delete_earlier_qdiscs(kernel, index, &host_veth.name, &conflict)?;
         }
-        if let Some(error) = send(kernel, &changes)? {
+        if let Some(error) = apply_or_find_conflict(kernel, &changes)? {
             return Err(Error::from(error));
         }
     }
@@ -52,7 +53,7 @@ pub(super) fn apply(session: &mut Session<'_>, shaping: &Shaping) -> Result<(), 
 ///
 /// The plugin assumes a name that is derived from the network and the container id. If the container has two interfaces
 /// in the network, the second ifb device has another name ([`Owner::second_ifb_name`]).
-pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
+pub(crate) fn correct_ifb_name(kernel: &mut dyn Kernel, result: &mut AddResult, owner: &Owner) -> Result<(), Error> {
     let usual = owner.ifb_name();
     let is_ifb = |link: &&mut Interface| link.sandbox.is_empty() && link.name == usual;
     // Search from the end: earlier entries with this name come from earlier plugins of the chain.
@@ -65,7 +66,7 @@ pub(crate) fn correct_result(kernel: &mut dyn Kernel, result: &mut AddResult, ow
 }
 
 /// Applies all changes. Returns `Ok(Some(error))` if a qdisc exists already (EEXIST), and `Err` for other failures.
-fn send(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelError>, Error> {
+fn apply_or_find_conflict(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelError>, Error> {
     let mut conflict = None;
     for answer in kernel.apply(Netns::Host, changes) {
         match answer {
@@ -78,22 +79,24 @@ fn send(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<Option<KernelErro
     Ok(conflict)
 }
 
-/// Returns the changes that set the limits, in order. `port` is the index of the host-side veth. `egress` and `ingress`
-/// are directions as the container sees them.
-fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> {
-    let at = |link: u32| move |traffic: QdiscChange| Change::Qdisc(LinkName::Index(link), traffic);
+/// Returns the changes that set the limits, in order. `host_veth` is the index of the host-side veth. `egress` and
+/// `ingress` are directions as the container sees them.
+fn plan_changes(shaping: &Shaping, host_veth: u32, ifb: Option<&Ifb>) -> Vec<Change> {
+    let on_link = |link: u32| move |change: QdiscChange| Change::Qdisc(LinkName::Index(link), change);
     let mut changes = Vec::new();
     if let (Some(limit), Some(ifb)) = (shaping.egress, ifb) {
         // The alias names the attachment, and lists no IP addresses (`&[]`).
         let alias = shaping.owner.alias(&[]);
         changes.push(Change::Alias(LinkName::Index(ifb.index), alias));
-        changes
-            .extend(limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination).into_iter().map(at(ifb.index)));
+        changes.extend(
+            limiting_qdisc(limit, &shaping.limited, PacketAddress::Destination).into_iter().map(on_link(ifb.index)),
+        );
         changes.push(Change::Up(LinkName::Index(ifb.index), true));
-        changes.extend([QdiscChange::CreateIngress, QdiscChange::Redirect(ifb.index)].map(at(port)));
+        changes.extend([QdiscChange::CreateIngress, QdiscChange::Redirect(ifb.index)].map(on_link(host_veth)));
     }
     if let Some(limit) = shaping.ingress {
-        changes.extend(limiting_qdisc(limit, &shaping.limited, PacketAddress::Source).into_iter().map(at(port)));
+        changes
+            .extend(limiting_qdisc(limit, &shaping.limited, PacketAddress::Source).into_iter().map(on_link(host_veth)));
     }
     changes
 }
@@ -103,49 +106,59 @@ fn plan_changes(shaping: &Shaping, port: u32, ifb: Option<&Ifb>) -> Vec<Change> 
 /// packet's source or destination (`address`).
 fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAddress) -> Vec<QdiscChange> {
     let bucket = limit.bucket();
-    let Some((default, subnets, class)) = limited.classes() else { return vec![QdiscChange::CreateTbf(bucket)] };
-    let slow = HtbClass { minor: LIMITED_CLASS, rate: bucket.rate, buffer: bucket.buffer };
-    let fast = HtbClass { minor: UNLIMITED_CLASS, rate: UNLIMITED_RATE, buffer: 0 };
+    let Some(Classification { subnets, subnet_class, default_class }) = limited.classes() else {
+        return vec![QdiscChange::CreateTbf(bucket)];
+    };
+    let limited_class = HtbClass { minor: LIMITED_CLASS, rate: bucket.rate, buffer: bucket.buffer };
+    let unlimited_class = HtbClass { minor: UNLIMITED_CLASS, rate: UNLIMITED_RATE, buffer: 0 };
     let mut list = vec![
-        QdiscChange::CreateHtb(default),
-        QdiscChange::CreateClass(slow),
+        QdiscChange::CreateHtb(default_class),
+        QdiscChange::CreateClass(limited_class),
         QdiscChange::CreateBfifo(LIMITED_CLASS, bucket.limit),
-        QdiscChange::CreateClass(fast),
+        QdiscChange::CreateClass(unlimited_class),
         QdiscChange::CreateBfifo(UNLIMITED_CLASS, UNLIMITED_QUEUE),
     ];
     list.extend(
-        subnets.iter().map(|subnet| QdiscChange::CreateFilter(SubnetFilter { subnet: *subnet, address, class })),
+        subnets
+            .iter()
+            .map(|subnet| QdiscChange::CreateFilter(SubnetFilter { subnet: *subnet, address, class: subnet_class })),
     );
     list
 }
 
 /// Finds the host's end of the veth pair. The error messages match the reference plugin's.
-fn find_port(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
+fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
     let ifname = &shaping.owner.ifname;
     if shaping.ports.is_empty() {
         return Err(Error::config("no interfaces provided")
             .with_details("prevResult.interfaces lists no host interface; list bandwidth after bridge or ptp"));
     }
-    let inner = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
+    let sandbox_end = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
     let advice = "only a veth can be limited: list the `bandwidth` plugin after bridge or ptp";
-    let inner = inner
-        .filter(|inner| inner.parent != 0 && inner.kind == LinkKind::Veth)
-        .ok_or_else(|| Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice))?;
-    let port = host_end(kernel, &inner)?.ok_or_else(|| {
-        Error::config(format!("veth peer with index {} is not in host ns", inner.parent)).with_details(advice)
+    let sandbox_end =
+        sandbox_end.filter(|sandbox_end| sandbox_end.parent != 0 && sandbox_end.kind == LinkKind::Veth).ok_or_else(
+            || Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice),
+        )?;
+    let host_veth = host_end(kernel, &sandbox_end)?.ok_or_else(|| {
+        Error::config(format!("veth peer with index {} is not in host ns", sandbox_end.parent)).with_details(advice)
     })?;
-    if !shaping.ports.contains(&port.name) {
+    if !shaping.ports.contains(&host_veth.name) {
         return Err(Error::config("no veth peer of container interface found in host ns").with_details(format!(
             "the host's end of {ifname} is {}, and prevResult.interfaces names {}",
-            port.name,
+            host_veth.name,
             shaping.ports.join(", ")
         )));
     }
-    Ok(port)
+    Ok(host_veth)
 }
 
 /// Deletes the qdiscs that an earlier ADD has created on a link. Fails if the link has another program's qdisc.
-fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflict: &KernelError) -> Result<(), Error> {
+fn delete_earlier_qdiscs(
+    kernel: &mut dyn Kernel,
+    link: u32,
+    host_veth: &str,
+    conflict: &KernelError,
+) -> Result<(), Error> {
     let Qdiscs { root, ingress } = kernel.qdiscs(link)?;
     let foreign = match (root, ingress) {
         (RootQdisc::Other(kind), _) => Some(format!("the root qdisc {kind}")),
@@ -156,12 +169,12 @@ fn delete_earlier_qdiscs(kernel: &mut dyn Kernel, link: u32, port: &str, conflic
     };
     if let Some(foreign) = foreign {
         return Err(Error::from(conflict.clone()).with_details(format!(
-            "{port} has {foreign}; see: tc qdisc show dev {port}; stop the program that adds the qdisc, or remove \
+            "{host_veth} has {foreign}; see: tc qdisc show dev {host_veth}; stop the program that adds the qdisc, or remove \
              the bandwidth plugin from the network"
         )));
     }
     let changes = [QdiscChange::DeleteTbf, QdiscChange::DeleteHtb, QdiscChange::DeleteIngress];
-    delete_all(kernel, changes.map(|traffic| Change::Qdisc(LinkName::Index(link), traffic)).as_slice())
+    delete_all(kernel, changes.map(|change| Change::Qdisc(LinkName::Index(link), change)).as_slice())
 }
 
 /// Sends deletions. Objects that do not exist are no error.
@@ -175,7 +188,7 @@ fn delete_all(kernel: &mut dyn Kernel, changes: &[Change]) -> Result<(), Error> 
 pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     let mut failures = Failures::default();
     let ifb = failures.or_default(ifb::find(kernel, owner));
-    if let Some(port) = failures.or_default(find_remaining_port(kernel, owner)) {
+    if let Some(host_veth) = failures.or_default(find_host_veth_index(kernel, owner)) {
         let mut changes = vec![QdiscChange::DeleteTbf, QdiscChange::DeleteHtb];
         // ADD creates the ingress qdisc only together with an ifb device. Without that device, any ingress qdisc
         // belongs to another program and must stay.
@@ -183,7 +196,7 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
             changes.push(QdiscChange::DeleteIngress);
         }
         let changes: Vec<Change> =
-            changes.into_iter().map(|traffic| Change::Qdisc(LinkName::Index(port), traffic)).collect();
+            changes.into_iter().map(|change| Change::Qdisc(LinkName::Index(host_veth), change)).collect();
         failures.add(delete_all(kernel, &changes));
     }
     // After a failure, keep the ifb device: the next DEL deletes the ingress qdisc only if the device exists.
@@ -196,15 +209,15 @@ pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error
 }
 
 /// Returns the index of the host's veth, found by cnm's name for it or through its peer in the sandbox.
-fn find_remaining_port(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
-    if let Some(port) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
-        return Ok(Some(port.index));
+fn find_host_veth_index(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<u32>, Error> {
+    if let Some(host_veth) = kernel.link(Netns::Host, &LinkName::Name(owner.host_link()))? {
+        return Ok(Some(host_veth.index));
     }
     if !kernel.has_sandbox() {
         return Ok(None);
     }
-    let Some(inner) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else {
+    let Some(sandbox_end) = kernel.link(Netns::Sandbox, &LinkName::Name(owner.ifname.clone()))? else {
         return Ok(None);
     };
-    Ok(host_end(kernel, &inner)?.map(|port| port.index))
+    Ok(host_end(kernel, &sandbox_end)?.map(|host_veth| host_veth.index))
 }

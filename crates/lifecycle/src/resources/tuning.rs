@@ -51,7 +51,7 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
     // Keep the saved values, and add the link's current value for each other configured setting.
-    let attributes = saved.attributes.or(&tuning.attributes.of(link));
+    let attributes = saved.attributes.or(&tuning.attributes.current_values(link));
     let new = SavedAttributes { tag: Some(tuning.owner.tag()), attributes }.to_json();
     if text.as_deref() == Some(new.as_str()) {
         return Ok(());

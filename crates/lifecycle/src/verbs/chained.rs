@@ -56,7 +56,7 @@ fn apply(
     if endpoint.iter().any(|resource| matches!(resource, Resource::Shaping(_))) {
         // `bandwidth` shapes traffic on an ifb device, and has put the device's usual name into `result`. If this is
         // the container's second interface in the network, the device has another name, so correct `result`.
-        shaping::correct_result(kernel, &mut result, owner)?;
+        shaping::correct_ifb_name(kernel, &mut result, owner)?;
     }
     Ok(result)
 }
@@ -132,7 +132,7 @@ pub fn check_chained<C: Chained>(
 ) -> Result<(), Error> {
     let is_from_reference_plugin = on_host::is_from_reference_plugin(&previous);
     let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(&mut *kernel))?;
-    scope.limit(&mut adjustment.endpoint);
+    scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     let session = &mut Session::new(kernel, &mut state);
@@ -167,7 +167,7 @@ pub fn repair_chained<C: Chained>(
 ) -> Result<(), Error> {
     let host: &mut dyn Kernel = kernel;
     let mut adjustment = plugin.adjust(owner, previous, &RefCell::new(host))?;
-    scope.limit(&mut adjustment.endpoint);
+    scope.retain_covered(&mut adjustment.endpoint);
 
     let mut state = CallState::default();
     resources::repair_all(&mut Session::new(kernel, &mut state), &adjustment.endpoint)?;

@@ -11,7 +11,7 @@ use model::{Driver, Intent, Isolation, Kernel, Mac, Netns, Owner, OwnerTag, Shar
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::{drift, missing};
-use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
+use crate::recorded::{recorded_interface, recorded_mac, replace_link_name, require_prev_result};
 use crate::resources::routing::route;
 use crate::resources::{self, firewall};
 use crate::session::{CallState, Session};
@@ -37,11 +37,10 @@ impl<D: Driver> Verbs<'_, D> {
             ipam.check()?;
         }
 
-        let previous = &required_result(driver, owner, previous)?;
+        let previous = &require_prev_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
-        // Drop the resources that a check with this `scope` does not cover.
-        scope.limit(&mut endpoint.resources);
+        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac::PLACEHOLDER));
+        scope.retain_covered(&mut endpoint.resources);
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
 
@@ -66,14 +65,14 @@ impl<D: Driver> Verbs<'_, D> {
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
-                let port = on_host::check(session, owner, link, previous, interface, scope)?;
+                let host_veth = on_host::check(session, owner, link, previous, interface, scope)?;
                 // The veth's alias records which of the network's links, such as its bridge, cnm did not create. An
                 // outdated alias does not affect traffic, so only cnm's own checks (`Scope::Host`) report it.
                 if scope == Scope::Host {
-                    check_foreign_links(session, &port, &network)?;
+                    check_foreign_links(session, &host_veth, &network)?;
                 }
-                rename_link(&mut endpoint.resources, &link.name, &port);
-                renamed = (port != link.name).then_some((&link.name, port));
+                replace_link_name(&mut endpoint.resources, &link.name, &host_veth);
+                renamed = (host_veth != link.name).then_some((&link.name, host_veth));
             }
             None => {}
         }
@@ -87,12 +86,12 @@ impl<D: Driver> Verbs<'_, D> {
         // Pass prevResult as the IPAM result, so that the driver describes the gateway, routes and rules as in ADD.
         let lease = AddResult { interfaces: Vec::new(), ..previous.clone() };
         let mut join = driver.join(owner, sandbox, lease)?;
-        scope.limit(&mut join.endpoint);
+        scope.retain_covered(&mut join.endpoint);
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
-        if let Some((name, port)) = &renamed {
-            rename_link(&mut join.endpoint, name, port);
+        if let Some((name, host_veth)) = &renamed {
+            replace_link_name(&mut join.endpoint, name, host_veth);
         }
         resources::check_all(session, &join.endpoint)?;
 
@@ -123,16 +122,19 @@ fn check_addresses(session: &mut Session<'_>, owner: &Owner, previous: &AddResul
     }
 }
 
-/// Checks the list of foreign links in the alias of the veth `port`. These are the network's links that cnm did not
-/// create, such as an administrator's bridge.
+/// Checks the list of foreign links in the alias of the veth `host_veth`. These are the network's links that cnm did
+/// not create, such as an administrator's bridge.
 ///
 /// `cnm repair --watch` does not recreate the listed links. Earlier releases did not write the list.
-fn check_foreign_links(session: &mut Session<'_>, port: &str, network: &[SharedResource]) -> Result<(), Error> {
-    let alias = session.link(Netns::Host, port)?.unwrap_or_default().alias;
+fn check_foreign_links(session: &mut Session<'_>, host_veth: &str, network: &[SharedResource]) -> Result<(), Error> {
+    let alias = session.link(Netns::Host, host_veth)?.unwrap_or_default().alias;
     let foreign = resources::link::foreign_links(session, network, &alias)?;
     if OwnerTag::read(&alias).is_none() || OwnerTag::foreign_links(&alias).eq(foreign.iter().map(String::as_str)) {
         return Ok(());
     }
-    Err(drift(format!("the alias of {port}"), "does not say which of the network's links another program has created")
-        .with_details("traffic is not affected; `cnm repair` updates the alias"))
+    Err(drift(
+        format!("the alias of {host_veth}"),
+        "does not say which of the network's links another program has created",
+    )
+    .with_details("traffic is not affected; `cnm repair` updates the alias"))
 }

@@ -32,11 +32,14 @@ impl<D: Driver> Verbs<'_, D> {
     ) -> Result<(), Error> {
         let Self { driver, ipam, .. } = *self;
         let mut failures = Failures::default();
-        // The MAC address is a placeholder: it is not needed to find the link.
-        let endpoint = driver.endpoint(owner, Mac([0; 6]));
+        // The MAC address is not needed to find the link.
+        let endpoint = driver.endpoint(owner, Mac::PLACEHOLDER);
 
-        let (ipam_before, ipam_after) = before_and_after_link(ipam);
-        failures.add(ipam_before.map_or(Ok(()), Ipam::del));
+        if let Some(ipam) = ipam
+            && ipam.is_dhcp()
+        {
+            failures.add(ipam.del());
+        }
 
         match &endpoint.link {
             // ADD has moved an existing host link into the sandbox, so move the link back.
@@ -62,21 +65,18 @@ impl<D: Driver> Verbs<'_, D> {
             None => {}
         }
 
-        failures.add(ipam_after.map_or(Ok(()), Ipam::del));
+        if let Some(ipam) = ipam
+            && !ipam.is_dhcp()
+        {
+            failures.add(ipam.del());
+        }
         failures.into_result()
     }
 }
 
-/// Returns `(Some(ipam), None)` if the IPAM plugin must be called before links are deleted, and `(None, ipam)`
-/// otherwise. Only DHCP comes first, because it sends its release through the link.
-pub(crate) fn before_and_after_link(ipam: Option<&dyn Ipam>) -> (Option<&dyn Ipam>, Option<&dyn Ipam>) {
-    match ipam {
-        Some(ipam) if ipam.is_dhcp() => (Some(ipam), None),
-        ipam => (None, ipam),
-    }
-}
-
 /// Rolls back a failed ADD. `link_index` is the index of the endpoint's link on the host, if it has such a link.
+///
+/// As in DEL, a DHCP lease is released before the link is deleted, and any other address afterwards.
 pub(crate) fn undo<D: Driver>(
     driver: &D,
     kernel: &mut dyn LockableKernel,
@@ -85,11 +85,14 @@ pub(crate) fn undo<D: Driver>(
     link_index: Option<u32>,
 ) -> Result<(), Error> {
     let mut failures = Failures::default();
-    let (ipam_before, ipam_after) = before_and_after_link(ipam);
-    failures.add(ipam_before.map_or(Ok(()), Ipam::del));
+    if let Some(ipam) = ipam
+        && ipam.is_dhcp()
+    {
+        failures.add(ipam.del());
+    }
 
-    // The MAC address is a placeholder: it is not needed to find the link.
-    match driver.endpoint(owner, Mac([0; 6])).link {
+    // The MAC address is not needed to find the link.
+    match driver.endpoint(owner, Mac::PLACEHOLDER).link {
         Some(spec) if is_moved(&spec) => moved::give_back(kernel, owner, &mut failures),
         Some(spec) if spec.netns == Netns::Sandbox => {
             in_sandbox::delete(kernel, owner, &spec, &driver.network(), &mut failures);
@@ -116,7 +119,11 @@ pub(crate) fn undo<D: Driver>(
         None => {}
     }
 
-    failures.add(ipam_after.map_or(Ok(()), Ipam::del));
+    if let Some(ipam) = ipam
+        && !ipam.is_dhcp()
+    {
+        failures.add(ipam.del());
+    }
     failures.into_result()
 }
 
@@ -125,7 +132,7 @@ fn bring_down(kernel: &mut dyn Kernel, resources: &[Resource]) -> Result<(), Err
     let mut failures = Failures::default();
     for resource in resources {
         if let Resource::Up { netns, link } = resource {
-            failures.add_unless(&[ENODEV], kernel.apply(*netns, &[Change::Up(LinkName::Name(link.clone()), false)]));
+            failures.add_ignoring(&[ENODEV], kernel.apply(*netns, &[Change::Up(LinkName::Name(link.clone()), false)]));
         }
     }
     failures.into_result()
@@ -151,7 +158,7 @@ fn intents_of_alias<D: Driver>(driver: &D, owner: &Owner, link: &Link) -> Option
 /// rules.
 fn intents_of_result<D: Driver>(driver: &D, owner: &Owner, result: &AddResult) -> Option<Vec<Intent>> {
     let mac = recorded_mac(sandbox_interface(result, owner));
-    let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac([0; 6])));
+    let endpoint = driver.endpoint(owner, mac.unwrap_or(Mac::PLACEHOLDER));
     let lease = AddResult { ips: result.ips.clone(), ..AddResult::default() };
     // `join` only describes objects. The sandbox's path (`""`) does not affect firewall rules.
     let join = driver.join(owner, "", lease).ok()?;

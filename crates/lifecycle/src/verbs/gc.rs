@@ -4,7 +4,6 @@
 use cni::{Attachment, Error};
 use model::{Driver, EndpointLinks, LinkLifetime, LockableKernel, Mac, Owner};
 
-use super::del::before_and_after_link;
 use crate::Verbs;
 use crate::endpoint::{in_sandbox, is_moved, moved, on_host};
 use crate::errors::Failures;
@@ -23,13 +22,16 @@ impl<D: Driver> Verbs<'_, D> {
 
         // DHCP is called before the links are deleted, because it sends its release through them. Every other IPAM
         // plugin is called afterwards.
-        let (ipam_before, ipam_after) = before_and_after_link(ipam);
-        failures.add(ipam_before.map_or(Ok(()), |ipam| ipam.gc(valid)));
+        if let Some(ipam) = ipam
+            && ipam.is_dhcp()
+        {
+            failures.add(ipam.gc(valid));
+        }
 
         // Describe a placeholder endpoint, only to learn which kind of link the driver uses: a link that exists only in
         // the sandbox (ipvlan), a host link that ADD has moved into the sandbox (host-device), or a link on the host,
         // such as one end of a veth pair.
-        match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac([0; 6])).link) {
+        match (&network.endpoint_links, driver.endpoint(&Owner::new(name, "", ""), Mac::PLACEHOLDER).link) {
             (EndpointLinks::InSandboxes { kind }, _) => {
                 failures.add(in_sandbox::remove_invalid(kernel, name, kind, &network, &owners));
             }
@@ -43,7 +45,11 @@ impl<D: Driver> Verbs<'_, D> {
             (_, None) => {}
         }
 
-        failures.add(ipam_after.map_or(Ok(()), |ipam| ipam.gc(valid)));
+        if let Some(ipam) = ipam
+            && !ipam.is_dhcp()
+        {
+            failures.add(ipam.gc(valid));
+        }
         failures.into_result()
     }
 }

@@ -13,7 +13,7 @@ use model::{
 
 use crate::endpoint::{in_sandbox, on_host};
 use crate::errors::drift;
-use crate::recorded::{recorded_interface, recorded_mac, rename_link, required_result};
+use crate::recorded::{recorded_interface, recorded_mac, replace_link_name, require_prev_result};
 use crate::resources::routing::route;
 use crate::resources::{self, firewall, link};
 use crate::session::{CallState, Session};
@@ -33,18 +33,17 @@ impl<D: Driver> Verbs<'_, D> {
         previous: Option<&AddResult>,
     ) -> Result<(), Error> {
         let Self { driver, ipam, request, scope } = *self;
-        let previous = &required_result(driver, owner, previous)?;
+        let previous = &require_prev_result(driver, owner, previous)?;
         let interface = recorded_interface::<D>(kernel, owner, sandbox, previous)?;
-        // Describe the objects that ADD has created; these two calls change nothing. The all-zero MAC address is a
-        // placeholder if prevResult has none.
-        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac([0; 6])));
+        // Describe the objects that ADD has created; these two calls change nothing.
+        let mut endpoint = driver.endpoint(owner, recorded_mac(interface).unwrap_or(Mac::PLACEHOLDER));
         let mut join = driver.join(owner, sandbox, AddResult { interfaces: Vec::new(), ..previous.clone() })?;
-        let link =
-            Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }.find(kernel)?;
+        let link = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope }
+            .find_link(kernel)?;
 
         // Reserve the container's addresses again. If that fails with DHCP, return the error only at the end: a fault
         // on the host may be why the DHCP server is unreachable. With any other IPAM plugin, fail at once.
-        let leased = match ipam {
+        let lease_outcome = match ipam {
             Some(ipam) if ipam.is_dhcp() => restore_lease(ipam),
             Some(ipam) => {
                 restore_lease(ipam)?;
@@ -53,17 +52,17 @@ impl<D: Driver> Verbs<'_, D> {
             None => Ok(()),
         };
         // Without its DHCP lease, the sandbox must not get the address, so repair only the host's side.
-        let scope = if leased.is_ok() { scope } else { Scope::Host };
-        scope.limit(&mut endpoint.resources);
-        scope.limit(&mut join.endpoint);
+        let scope = if lease_outcome.is_ok() { scope } else { Scope::Host };
+        scope.retain_covered(&mut endpoint.resources);
+        scope.retain_covered(&mut join.endpoint);
 
-        let attached = Attached { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
-        attached.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(leased)
+        let pending = PendingRepair { owner, endpoint: &endpoint, join: &join, previous, interface, request, scope };
+        pending.repair(kernel, driver.network(), &link.unwrap_or_default().alias).and(lease_outcome)
     }
 }
 
 /// The description of the attachment that REPAIR restores.
-struct Attached<'a> {
+struct PendingRepair<'a> {
     owner: &'a Owner,
     endpoint: &'a Endpoint,
     /// The objects that depend on the endpoint's addresses, such as the gateway, routes and masquerading.
@@ -76,7 +75,7 @@ struct Attached<'a> {
     scope: Scope,
 }
 
-impl Attached<'_> {
+impl PendingRepair<'_> {
     /// Restores the network and the endpoint, in the same order as ADD. `alias` is the endpoint link's current alias.
     fn repair(&self, kernel: &mut dyn LockableKernel, mut network: Network, alias: &str) -> Result<(), Error> {
         let Self { owner, endpoint, join, previous, .. } = *self;
@@ -93,19 +92,19 @@ impl Attached<'_> {
         resources::repair_all_shared(session, &owner.network, network.lifetime, &network.resources)?;
         let addresses: Vec<_> = previous.ips.iter().map(|ip| ip.address).collect();
         // The new alias lists the foreign links again, so that a later repair does not recreate them.
-        let port = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
+        let host_veth = self.repair_link(session, owner.full_alias(&addresses, join.name.as_deref(), &foreign))?;
         drop(lock);
 
         let mut link_resources = endpoint.resources.clone();
         let mut lease_resources = join.endpoint.clone();
         let mut intents = firewall::intents(link_resources.iter().chain(&join.endpoint));
-        if let (Some(port), Some(link)) = (port, &endpoint.link) {
-            // Make the resources refer to the host's veth by its actual name, `port`. No link in the kernel is renamed.
-            rename_link(&mut link_resources, &link.name, &port);
-            rename_link(&mut lease_resources, &link.name, &port);
+        if let (Some(host_veth), Some(link)) = (host_veth, &endpoint.link) {
+            // Make the resources refer to the host's veth by its actual name, `host_veth`.
+            replace_link_name(&mut link_resources, &link.name, &host_veth);
+            replace_link_name(&mut lease_resources, &link.name, &host_veth);
             // A host veth with an unexpected name was created by the reference plugin. Add no `macspoofchk` rules for
             // it, because that plugin has such rules in its own tables.
-            intents.retain(|intent| port == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
+            intents.retain(|intent| host_veth == link.name || !matches!(intent, Intent::SpoofCheck { .. }));
         }
 
         // A `Session` borrows `kernel`, which `firewall::repair` needs, too. So each step gets a new `Session`; all
@@ -125,7 +124,7 @@ impl Attached<'_> {
 
     /// Returns the endpoint's link, or `None` if the plugin creates no link. Fails if the link is missing, if a DEL has
     /// begun to delete it, or if the sandbox belongs to another container.
-    fn find(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
+    fn find_link(&self, kernel: &mut dyn Kernel) -> Result<Option<Link>, Error> {
         let Some(spec) = &self.endpoint.link else { return Ok(None) };
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
@@ -175,7 +174,7 @@ impl Attached<'_> {
         let Self { owner, endpoint, previous, interface, scope, .. } = *self;
         let Some(spec) = &endpoint.link else { return Ok(None) };
         // Clear the link cache before and after the changes, so that the repair and its check see the current links.
-        session.forget();
+        session.clear_cache();
         if spec.netns == Netns::Host {
             on_host::repair(session, owner, spec, previous, alias)?;
         }
@@ -183,7 +182,7 @@ impl Attached<'_> {
             self.repair_mac(session, spec)?;
         }
 
-        session.forget();
+        session.clear_cache();
         match spec.netns {
             Netns::Host => on_host::check(session, owner, spec, previous, interface, scope).map(Some),
             Netns::Sandbox => in_sandbox::check(session, owner, spec, interface, scope).map(|()| None),
@@ -194,9 +193,9 @@ impl Attached<'_> {
     /// another attachment by now.
     fn repair_mac(&self, session: &mut Session<'_>, spec: &LinkSpec) -> Result<(), Error> {
         let Some(link) = session.link(Netns::Sandbox, &self.owner.ifname)? else { return Ok(()) };
-        let is_other = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());
+        let has_other_owner = OwnerTag::read(&link.alias).is_some_and(|tag| tag != self.owner.tag());
         match recorded_mac(self.interface) {
-            Some(mac) if link.mac != Some(mac) && link.is_a(&spec.kind) && !is_other => {
+            Some(mac) if link.mac != Some(mac) && link.is_a(&spec.kind) && !has_other_owner => {
                 session.set_mac(&self.owner.ifname, mac)?;
                 session.flush()
             }

@@ -1,7 +1,7 @@
 //! Completes the result of ADD with values from the kernel.
 
 use cni::{AddResult, Error, Interface, Ip};
-use model::{ExistingLinks, Join, Link, Netns};
+use model::{ALL_LINKS, ExistingLinks, Join, Link, Netns};
 
 use crate::session::Session;
 
@@ -24,7 +24,7 @@ pub(crate) fn complete(session: &mut Session<'_>, join: Join, sandbox: &str) -> 
             add_link(session, &mut result, Netns::Sandbox, &lo, sandbox)?;
         }
         Some(ExistingLinks::Host) => {
-            for link in session.kernel.links(Netns::Host, 0)? {
+            for link in session.kernel.links(Netns::Host, ALL_LINKS)? {
                 add_link(session, &mut result, Netns::Host, &link, sandbox)?;
             }
         }

@@ -74,7 +74,7 @@ pub(super) fn current() -> MutexGuard<'static, Option<LinkCache>> {
 
 /// Whether a cached link must be looked up again on each use. While a link is down, the kernel sends no notification
 /// when its alias or group changes. This matters only for cnm's links, which have a group other than 0.
-fn is_unsettled(link: &Link) -> bool {
+fn may_change_unnoticed(link: &Link) -> bool {
     !link.up && link.group != 0
 }
 
@@ -83,7 +83,7 @@ impl LinkCache {
     pub(super) fn host_links(&mut self, sockets: &mut Sockets) -> Result<impl Iterator<Item = &Link>, KernelError> {
         let links = match self.host.take() {
             Some(mut links) => {
-                self.changed.extend(links.values().filter(|link| is_unsettled(link)).map(|link| link.index));
+                self.changed.extend(links.values().filter(|link| may_change_unnoticed(link)).map(|link| link.index));
                 for &index in &self.changed {
                     let request = |batch: &mut _| message::request_one(batch, &LinkName::Index(index));
                     let what = || format!("look up link {index} on the host");
@@ -116,7 +116,9 @@ impl LinkCache {
         list: impl FnOnce() -> Result<Vec<OtherNetns>, KernelError>,
     ) -> Result<&[OtherNetns], KernelError> {
         Ok(match self.other_netns_links.entry(netns_id) {
-            Entry::Occupied(known) if !known.get().iter().any(|other| is_unsettled(&other.link)) => known.into_mut(),
+            Entry::Occupied(known) if !known.get().iter().any(|other| may_change_unnoticed(&other.link)) => {
+                known.into_mut()
+            }
             entry => entry.insert_entry(list()?).into_mut(),
         })
     }

@@ -66,7 +66,7 @@ impl Creation<'_> {
         if spec.peer.as_ref().is_some_and(|peer| peer.netns == Netns::Sandbox) {
             // Adapt the veth's GSO and GRO sizes to the host's uplink. Ignore errors: the sizes affect only the
             // throughput.
-            let _ = offload::follow_uplink(sockets, &created, attached_to);
+            let _ = offload::copy_uplink_sizes(sockets, &created, attached_to);
         }
         Ok(created)
     }

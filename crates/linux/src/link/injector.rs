@@ -24,7 +24,7 @@ use crate::tc;
 
 /// The beginning of the temporary link's name. A random number follows.
 const NAME_PREFIX: &str = "cnm-trace";
-const WHAT: &str = "inject a probe packet";
+const OPERATION: &str = "inject a probe packet";
 /// The source of frames whose real sender is unknown: a locally administered address.
 const ANY_MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 
@@ -52,7 +52,7 @@ impl Injector {
             _ => create_veth(sockets.open_host_netns()?, name.clone())?,
         };
 
-        let index = set_up(&mut sockets, &name)?;
+        let index = bring_up(&mut sockets, &name)?;
         // Create the ingress qdisc. `inject_frame` attaches the redirect filters to it.
         send(&mut sockets, |batch| tc::encode(batch, index, &QdiscChange::CreateIngress))?;
         Ok(Self { sockets, file, index, target: 0, priority: u16::MAX })
@@ -74,7 +74,7 @@ impl Injector {
             send(&mut self.sockets, |batch| tc::redirect_to_ingress(batch, self.index, self.priority, link.index))?;
             self.target = link.index;
         }
-        self.file.write_all(frame).map_err(|error| KernelError::io(WHAT, &error))
+        self.file.write_all(frame).map_err(|error| KernelError::io(OPERATION, &error))
     }
 
     /// Wraps an IP packet in an Ethernet frame.
@@ -110,7 +110,7 @@ fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
     const MAX_MTU: u32 = 65535;
     // unshare(2) moves the calling thread to the new namespace, so it is called in a new thread.
     let thread = std::thread::spawn(move || {
-        unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| KernelError::io(WHAT, &errno.into()))?;
+        unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| KernelError::io(OPERATION, &errno.into()))?;
         let mut sockets = Sockets::open(None)?;
         send(&mut sockets, |batch| {
             batch.message(RTM_NEWLINK, flags::ACK | flags::CREATE, &header(0, 0, 0, 0));
@@ -128,12 +128,12 @@ fn create_veth(netns: File, name: String) -> Result<File, KernelError> {
                 });
             });
         })?;
-        set_up(&mut sockets, &name)?;
-        open_packet_socket(&name).map_err(|error| KernelError::io(WHAT, &error))
+        bring_up(&mut sockets, &name)?;
+        open_packet_socket(&name).map_err(|error| KernelError::io(OPERATION, &error))
     });
     thread.join().unwrap_or_else(|_| {
         Err(KernelError::other(
-            WHAT,
+            OPERATION,
             "the thread that creates the veth has panicked; this is a bug in cnm, please report it",
         ))
     })
@@ -158,14 +158,14 @@ fn open_packet_socket(link: &str) -> io::Result<File> {
 }
 
 /// Brings a link up without a link-local address, so that it sends no packets of its own. Returns the link's index.
-fn set_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
+fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
     const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
     const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
     const UP: u32 = libc::IFF_UP.cast_unsigned();
     let link = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))?;
     let index = link
         .ok_or_else(|| {
-            KernelError::other(WHAT, format!("another program has deleted the temporary veth {name}; try again"))
+            KernelError::other(OPERATION, format!("another program has deleted the temporary veth {name}; try again"))
         })?
         .index;
 
@@ -182,5 +182,5 @@ fn set_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
 }
 
 fn send(sockets: &mut Sockets, requests: impl FnOnce(&mut Batch)) -> Result<(), KernelError> {
-    sockets.send(Netns::Host, WHAT, requests)?.map_err(|refusal| refused(WHAT.into(), refusal))
+    sockets.send(Netns::Host, OPERATION, requests)?.map_err(|refusal| refused(OPERATION.into(), refusal))
 }

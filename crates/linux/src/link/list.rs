@@ -1,6 +1,6 @@
 //! Looks up one link, or lists links.
 
-use model::{KernelError, Link, LinkName, Netns};
+use model::{ALL_LINKS, KernelError, Link, LinkName, Netns};
 use netlink::{Batch, Message};
 use nix::errno::Errno;
 use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER};
@@ -21,8 +21,8 @@ pub(crate) fn get(sockets: &mut Sockets, netns: Netns, name: &LinkName) -> Resul
     Ok(link)
 }
 
-/// Returns the links of a network namespace: all of them if `master` is 0, else the ports of the bridge with this
-/// index.
+/// Returns the links of a network namespace: all of them if `master` is `ALL_LINKS`, else the ports of the bridge with
+/// this index.
 pub(crate) fn list(sockets: &mut Sockets, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError> {
     if let (Netns::Host, Some(cache)) = (netns, &mut *cache::current()) {
         return Ok(cache.host_links(sockets)?.filter(|link| is_port_of(link, master)).cloned().collect());
@@ -38,7 +38,7 @@ pub(crate) fn select(sockets: &mut Sockets, is_selected: &dyn Fn(&Link) -> bool)
     if let Some(cache) = &mut *cache::current() {
         return Ok(cache.host_links(sockets)?.filter(|link| is_selected(link)).cloned().collect());
     }
-    Ok(list(sockets, Netns::Host, 0)?.into_iter().filter(is_selected).collect())
+    Ok(list(sockets, Netns::Host, ALL_LINKS)?.into_iter().filter(is_selected).collect())
 }
 
 fn request_ports(batch: &mut Batch, master: u32) {
@@ -47,11 +47,11 @@ fn request_ports(batch: &mut Batch, master: u32) {
 }
 
 fn is_port_of(link: &Link, master: u32) -> bool {
-    master == 0 || link.master == master
+    master == ALL_LINKS || link.master == master
 }
 
 /// Whether the host has a link whose `IFLA_GROUP` is `group`. Searches the ports of the bridge `master`, or all links
-/// if `master` is 0.
+/// if `master` is `ALL_LINKS`.
 ///
 /// Stops reading the dump at the first match. It uses a separate socket, because closing that socket discards the
 /// unread rest of the dump.
@@ -83,9 +83,9 @@ pub(crate) fn group_exists(sockets: &mut Sockets, master: u32, group: u32) -> Re
     }
 }
 
-/// Whether a link dump filtered by `kind` contains only links of that kind. If so, the kernel knows the kind: for an
-/// unknown kind, it ignores the filter and lists all links.
-pub(crate) fn exist_only_of_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
+/// Whether the kernel knows a kind of link without loading a module. A link dump filtered by `kind` shows this: for an
+/// unknown kind, the kernel ignores the filter and lists all links.
+pub(crate) fn is_known_kind(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         request_all(batch);
         batch.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, kind));

@@ -15,59 +15,59 @@ use crate::route;
 use crate::sockets::Sockets;
 
 /// `IFLA_GSO_MAX_SIZE`, `IFLA_GRO_MAX_SIZE`, and the same for IPv4 (since Linux 6.3).
-const ATTRIBUTES: [u16; 4] = [41, 58, 63, 64];
+const SIZE_ATTRIBUTES: [u16; 4] = [41, 58, 63, 64];
 /// The GSO and GRO size of a new link, in bytes. Larger sizes are known as BIG TCP.
-const DEFAULT: u32 = 65536;
+const DEFAULT_SIZE: u32 = 65536;
 
-/// A link's GSO and GRO sizes in bytes, in the order of [`ATTRIBUTES`].
+/// A link's GSO and GRO sizes in bytes, in the order of [`SIZE_ATTRIBUTES`].
 type Sizes = [u32; 4];
 
 /// Gives a veth pair between the host and the sandbox the uplink's GSO and GRO sizes. `bridge` is the index of its
 /// bridge, or 0.
-pub(super) fn follow_uplink(sockets: &mut Sockets, veth: &CreatedLink, bridge: u32) -> Result<(), KernelError> {
+pub(super) fn copy_uplink_sizes(sockets: &mut Sockets, veth: &CreatedLink, bridge: u32) -> Result<(), KernelError> {
     let uplink = route::uplink(sockets)?;
-    let mut sizes = read(sockets, uplink.unwrap_or(0))?.map_or([DEFAULT; 4], |(sizes, _)| sizes);
+    let mut sizes = read_sizes_and_group(sockets, uplink.unwrap_or(0))?.map_or([DEFAULT_SIZE; 4], |(sizes, _)| sizes);
 
-    if let Some((bridge_sizes, group)) = read(sockets, bridge)? {
-        if sizes.iter().any(|size| *size > DEFAULT) && has_vxlan_port(sockets, bridge)? {
+    if let Some((bridge_sizes, group)) = read_sizes_and_group(sockets, bridge)? {
+        if sizes.iter().any(|size| *size > DEFAULT_SIZE) && has_vxlan_port(sockets, bridge)? {
             // Cap the GSO and GRO sizes at the default: the VXLAN port cannot carry larger packets.
-            sizes = sizes.map(|size| size.min(DEFAULT));
+            sizes = sizes.map(|size| size.min(DEFAULT_SIZE));
         }
         if !is_shared_group(group) {
             // cnm marks its bridges with a link group (`IFLA_GROUP`). This bridge lacks the mark, so it belongs to
             // another program and must not be changed. Cap the veth's sizes at the bridge's sizes instead.
             sizes = std::array::from_fn(|index| sizes[index].min(bridge_sizes[index]));
-        } else if sizes != bridge_sizes && !write(sockets, Netns::Host, bridge, sizes)? {
+        } else if sizes != bridge_sizes && !try_set_sizes(sockets, Netns::Host, bridge, sizes)? {
             // The bridge has refused the sizes because a port does not support them. Leave the veth at the default.
             return Ok(());
         }
     }
 
-    if sizes != [DEFAULT; 4] && write(sockets, Netns::Host, veth.index, sizes)? {
-        write(sockets, Netns::Sandbox, veth.peer_index, sizes)?;
+    if sizes != [DEFAULT_SIZE; 4] && try_set_sizes(sockets, Netns::Host, veth.index, sizes)? {
+        try_set_sizes(sockets, Netns::Sandbox, veth.peer_index, sizes)?;
     }
     Ok(())
 }
 
 /// Returns the GSO and GRO sizes and the link group of a link of the host. `None` for the index 0.
-fn read(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, KernelError> {
+fn read_sizes_and_group(sockets: &mut Sockets, index: u32) -> Result<Option<(Sizes, u32)>, KernelError> {
     if index == 0 {
         return Ok(None);
     }
     let parse = |message: &Message<'_>| {
         let number = |kind| message.parts(RTM_NEWLINK, HEADER)?.1.find(kind).map(read_u32);
-        Some((ATTRIBUTES.map(|kind| number(kind).unwrap_or(DEFAULT)), number(IFLA_GROUP)?))
+        Some((SIZE_ATTRIBUTES.map(|kind| number(kind).unwrap_or(DEFAULT_SIZE)), number(IFLA_GROUP)?))
     };
     let what = || format!("look up the offload sizes of link {index}");
     sockets.get(Netns::Host, &what, &[Errno::ENODEV], |batch| request_one(batch, &LinkName::Index(index)), parse)
 }
 
 /// Sets the GSO and GRO sizes of a link. Returns whether the kernel has accepted them.
-fn write(sockets: &mut Sockets, netns: Netns, index: u32, sizes: Sizes) -> Result<bool, KernelError> {
+fn try_set_sizes(sockets: &mut Sockets, netns: Netns, index: u32, sizes: Sizes) -> Result<bool, KernelError> {
     let request = |batch: &mut Batch| {
         // The zeros are `ifinfomsg`'s address family, flags and change mask: no flag of the link changes.
         batch.message(RTM_SETLINK, flags::ACK, &header(0, index, 0, 0));
-        ATTRIBUTES.into_iter().zip(sizes).for_each(|(kind, size)| batch.u32(kind, size));
+        SIZE_ATTRIBUTES.into_iter().zip(sizes).for_each(|(kind, size)| batch.u32(kind, size));
     };
     Ok(sockets.send(netns, "set the offload sizes of a link", request)?.is_ok())
 }

@@ -18,6 +18,8 @@ const CREATE: u16 = flags::ACK | flags::CREATE | flags::EXCL;
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
+/// The priority of the filter that redirects packets to an ifb device.
+const REDIRECT_PRIORITY: u16 = 1;
 /// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. The kernel's default is a tenth
 /// of the rate, and causes a warning if it is too small or too large. So cnm clamps that value to these bounds.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
@@ -39,8 +41,7 @@ pub(crate) fn encode(batch: &mut Batch, link: u32, change: &QdiscChange) {
             batch.message(RTM_NEWQDISC, CREATE, &header(link, INGRESS_HANDLE, TC_H_INGRESS, 0));
             batch.text(TCA_KIND, "ingress");
         }
-        // The 1 is the filter's priority.
-        QdiscChange::Redirect(to) => redirect(batch, link, 1, TCA_EGRESS_REDIR, *to),
+        QdiscChange::Redirect(to) => redirect(batch, link, REDIRECT_PRIORITY, TCA_EGRESS_REDIR, *to),
         QdiscChange::DeleteTbf => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "tbf"),
         QdiscChange::DeleteHtb => delete_qdisc(batch, link, ROOT_HANDLE, TC_H_ROOT, "htb"),
         QdiscChange::DeleteIngress => delete_qdisc(batch, link, INGRESS_HANDLE, TC_H_INGRESS, "ingress"),
@@ -67,7 +68,7 @@ fn rate64(batch: &mut Batch, kind: u16, rate: u64) {
 }
 
 /// Encodes a C structure that consists of 32-bit fields.
-fn structure(fields: &[u32]) -> Vec<u8> {
+fn encode_struct(fields: &[u32]) -> Vec<u8> {
     fields.iter().flat_map(|field| field.to_ne_bytes()).collect()
 }
 
@@ -78,7 +79,7 @@ fn create_tbf(batch: &mut Batch, link: u32, bucket: &TokenBucket) {
     batch.nest(TCA_OPTIONS, |options| {
         // `struct tc_tbf_qopt`: rate, peak rate (0 is none), limit, buffer, mtu.
         let fields = [ratespec(bucket.rate), [0; 3], [bucket.limit, bucket.buffer, 0]].concat();
-        options.attribute(TCA_TBF_PARMS, &structure(&fields));
+        options.attribute(TCA_TBF_PARMS, &encode_struct(&fields));
         rate64(options, TCA_TBF_RATE64, bucket.rate);
     });
 }
@@ -89,7 +90,7 @@ fn create_htb(batch: &mut Batch, link: u32, default: u16) {
     batch.text(TCA_KIND, "htb");
     batch.nest(TCA_OPTIONS, |options| {
         // `struct tc_htb_glob`: version, rate2quantum, defcls, debug, direct_pkts.
-        options.attribute(TCA_HTB_INIT, &structure(&[3, 10, default.into(), 0, 0]));
+        options.attribute(TCA_HTB_INIT, &encode_struct(&[3, 10, default.into(), 0, 0]));
     });
 }
 
@@ -104,7 +105,7 @@ fn create_class(batch: &mut Batch, link: u32, class: &HtbClass) {
         // `struct tc_htb_opt`: rate, ceiling, buffer, cbuffer, quantum, level, prio.
         let rest = [class.buffer, class.buffer, quantum, 0, 0];
         let fields = [&ratespec(class.rate)[..], &ratespec(ceiling), &rest].concat();
-        options.attribute(TCA_HTB_PARMS, &structure(&fields));
+        options.attribute(TCA_HTB_PARMS, &encode_struct(&fields));
         rate64(options, TCA_HTB_RATE64, class.rate);
         rate64(options, TCA_HTB_CEIL64, ceiling);
     });
@@ -116,12 +117,12 @@ fn filter_info(priority: u16, protocol: u16) -> u32 {
 }
 
 /// Encodes `struct tc_u32_sel` with its keys.
-fn keys(list: &[U32Key]) -> Vec<u8> {
+fn encode_selector(keys: &[U32Key]) -> Vec<u8> {
     let mut bytes = vec![0; U32_SELECTOR];
     // Byte 0 is `flags`, and byte 2 is `nkeys`. Each key ends with `offmask`, which stays 0.
     bytes[0] = TC_U32_TERMINAL;
-    bytes[2] = u8::try_from(list.len()).unwrap_or(u8::MAX);
-    for U32Key { mask, value, offset } in list {
+    bytes[2] = u8::try_from(keys.len()).unwrap_or(u8::MAX);
+    for U32Key { mask, value, offset } in keys {
         bytes.extend_from_slice(&mask.to_be_bytes());
         bytes.extend_from_slice(&value.to_be_bytes());
         bytes.extend_from_slice(&offset.to_ne_bytes());
@@ -155,17 +156,17 @@ fn classify(batch: &mut Batch, link: u32, filter: &SubnetFilter) {
     };
     let word = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
     let mut offset = address_offset(filter);
-    let mut list = Vec::with_capacity(4);
+    let mut keys = Vec::with_capacity(4);
     for (mask, value) in mask.chunks_exact(4).zip(value.chunks_exact(4)) {
         // A key with the mask 0 matches every packet. It is needed only if there is no other key.
-        if word(mask) != 0 || list.is_empty() {
-            list.push(U32Key { mask: word(mask), value: word(value), offset });
+        if word(mask) != 0 || keys.is_empty() {
+            keys.push(U32Key { mask: word(mask), value: word(value), offset });
         }
         offset += 4;
     }
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | u32::from(filter.class));
-        options.attribute(TCA_U32_SEL, &keys(&list));
+        options.attribute(TCA_U32_SEL, &encode_selector(&keys));
     });
 }
 
@@ -182,7 +183,7 @@ fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32
     batch.nest(TCA_OPTIONS, |options| {
         options.u32(TCA_U32_CLASSID, ROOT_HANDLE | 1);
         // A key with the mask 0 matches every packet.
-        options.attribute(TCA_U32_SEL, &keys(&[U32Key { mask: 0, value: 0, offset: 0 }]));
+        options.attribute(TCA_U32_SEL, &encode_selector(&[U32Key { mask: 0, value: 0, offset: 0 }]));
         options.nest(TCA_U32_ACT, |actions| {
             // An action's attribute type is its position in the list, counted from 1.
             actions.nest(1, |action| {
@@ -190,7 +191,7 @@ fn redirect(batch: &mut Batch, link: u32, priority: u16, direction: u32, to: u32
                 action.nest(TCA_ACT_OPTIONS, |options| {
                     // `struct tc_mirred`: index, capab, action, refcnt, bindcnt, eaction, ifindex.
                     let fields = [0, 0, TC_ACT_STOLEN, 0, 0, direction, to];
-                    options.attribute(TCA_MIRRED_PARMS, &structure(&fields));
+                    options.attribute(TCA_MIRRED_PARMS, &encode_struct(&fields));
                 });
             });
         });

@@ -12,6 +12,17 @@ use super::message::{
     TCA_U32_SEL, U32_KEY, U32_SELECTOR, U32Key,
 };
 
+// Byte offsets of fields in the kernel's structures.
+const TCM_HANDLE: usize = 8; // `tcmsg.tcm_handle`
+const TCM_INFO: usize = 16; // `tcmsg.tcm_info`
+const RATESPEC_RATE: usize = 8; // `tc_ratespec.rate`
+const TBF_LIMIT: usize = 24; // `tc_tbf_qopt.limit`
+const TBF_BUFFER: usize = 28; // `tc_tbf_qopt.buffer`
+const HTB_DEFAULT_CLASS: usize = 8; // `tc_htb_glob.defcls`
+const HTB_BUFFER: usize = 24; // `tc_htb_opt.buffer`
+const MIRRED_ACTION: usize = 20; // `tc_mirred.eaction`
+const MIRRED_IFINDEX: usize = 24; // `tc_mirred.ifindex`
+
 /// A queueing discipline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Qdisc {
@@ -29,7 +40,7 @@ pub(super) enum Filter {
     /// Redirects all packets to the link with this index.
     Redirect(u32),
     /// Puts the packets of a subnet into a class.
-    Select(SubnetFilter),
+    Classify(SubnetFilter),
     /// Any other filter. The plugin `bandwidth` does not create such filters.
     Other,
 }
@@ -47,7 +58,7 @@ const fn minor(handle: u32) -> u16 {
 /// Returns the rate of a `struct tc_ratespec`. A rate of more than 32 bits is in the attribute `rate64` instead.
 fn rate(options: Attributes<'_>, parameters: &[u8], rate64: u16) -> u64 {
     let rate64 = options.find(rate64).and_then(|value| value.try_into().ok()).map(u64::from_ne_bytes);
-    rate64.unwrap_or_else(|| field(parameters, 8).into())
+    rate64.unwrap_or_else(|| field(parameters, RATESPEC_RATE).into())
 }
 
 /// Returns the kind and the options of a queueing discipline, class or filter. `None` if the message has another type.
@@ -61,23 +72,20 @@ fn kind_and_options<'a>(message: &Message<'a>, message_type: u16) -> Option<(Str
 pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     let (kind, options) = kind_and_options(message, RTM_NEWQDISC)?;
     let bucket = if kind == "tbf" {
-        // `struct tc_tbf_qopt`: rate, peak rate, limit, buffer, mtu.
         options.find(TCA_TBF_PARMS).map(|parameters| TokenBucket {
             rate: rate(options, parameters, TCA_TBF_RATE64),
-            limit: field(parameters, 24),
-            buffer: field(parameters, 28),
+            limit: field(parameters, TBF_LIMIT),
+            buffer: field(parameters, TBF_BUFFER),
         })
     } else {
         None
     };
     let default = if kind == "htb" {
-        // `struct tc_htb_glob`: version, rate2quantum, defcls.
-        options.find(TCA_HTB_INIT).map(|parameters| minor(field(parameters, 8)))
+        options.find(TCA_HTB_INIT).map(|parameters| minor(field(parameters, HTB_DEFAULT_CLASS)))
     } else {
         None
     };
-    // Offset 8 of `struct tcmsg` is the handle.
-    Some(Qdisc { kind, handle: field(message.payload, 8), bucket, default })
+    Some(Qdisc { kind, handle: field(message.payload, TCM_HANDLE), bucket, default })
 }
 
 /// Parses a class of an `htb`.
@@ -88,8 +96,7 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
     }
     let parameters = options.find(TCA_HTB_PARMS)?;
     let rate = rate(options, parameters, TCA_HTB_RATE64);
-    // Offset 8 of `struct tcmsg` is the handle, and offset 24 of `struct tc_htb_opt` is the buffer.
-    Some(HtbClass { minor: minor(field(message.payload, 8)), rate, buffer: field(parameters, 24) })
+    Some(HtbClass { minor: minor(field(message.payload, TCM_HANDLE)), rate, buffer: field(parameters, HTB_BUFFER) })
 }
 
 /// Parses a filter.
@@ -97,7 +104,7 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
     // A filter dump also has an entry for each priority, with the handle 0, and for each u32 hash table, whose handle
     // ends in 12 zero bits. Skip both.
-    if field(message.payload, 8).trailing_zeros() >= 12 {
+    if field(message.payload, TCM_HANDLE).trailing_zeros() >= 12 {
         return None;
     }
     if kind != "u32" {
@@ -111,14 +118,14 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
         if !matches_all {
             return Some(Filter::Other);
         }
-        return Some(redirect(actions).map_or(Filter::Other, Filter::Redirect));
+        return Some(parse_redirect(actions).map_or(Filter::Other, Filter::Redirect));
     }
     // The lower half of `tcm_info` is the protocol in network byte order.
-    let protocol = u16::from_be(minor(field(message.payload, 16)));
+    let protocol = u16::from_be(minor(field(message.payload, TCM_INFO)));
     let class = options.find(TCA_U32_CLASSID).map(read_u32).filter(|class| class & 0xffff_0000 == ROOT_HANDLE);
-    match (subnet(protocol, &keys), class) {
+    match (parse_subnet(protocol, &keys), class) {
         (Some((subnet, address)), Some(class)) => {
-            Some(Filter::Select(SubnetFilter { subnet, address, class: minor(class) }))
+            Some(Filter::Classify(SubnetFilter { subnet, address, class: minor(class) }))
         }
         _ => Some(Filter::Other),
     }
@@ -130,39 +137,37 @@ fn key(bytes: &[u8]) -> U32Key {
 }
 
 /// Returns the index of the link to which the first action redirects packets.
-fn redirect(actions: &[u8]) -> Option<u32> {
+fn parse_redirect(actions: &[u8]) -> Option<u32> {
     // The attribute type of an action is its position in the list, starting at 1.
     let action = Attributes::inside(Attributes::inside(actions).find(1)?);
     let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
     let mirred = action.find(TCA_ACT_KIND).map(read_text).as_deref() == Some("mirred");
-    // In `struct tc_mirred`, `eaction` is at offset 20, and `ifindex` at offset 24.
-    (mirred && field(parameters, 20) == TCA_EGRESS_REDIR).then(|| field(parameters, 24))
+    (mirred && field(parameters, MIRRED_ACTION) == TCA_EGRESS_REDIR).then(|| field(parameters, MIRRED_IFINDEX))
 }
 
 /// Returns the subnet that the keys of a u32 filter match, and whether it is compared with the source or the
 /// destination of packets.
-fn subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)> {
+fn parse_subnet(protocol: u16, keys: &[U32Key]) -> Option<(IpNet, PacketAddress)> {
     let first = keys.first()?.offset;
-    // The first key's offset in the IP header shows which address is matched. `begin` is the offset of that address,
-    // and `words` is its length in 32-bit words.
-    let (matched, begin, words) = match (protocol, first) {
-        (ETH_P_IP, 12) => (PacketAddress::Source, 12, 1),
-        (ETH_P_IP, 16) => (PacketAddress::Destination, 16, 1),
-        (ETH_P_IPV6, 8..24) => (PacketAddress::Source, 8, 4),
-        (ETH_P_IPV6, 24..40) => (PacketAddress::Destination, 24, 4),
+    // The first key's offset in the IP header shows which address is matched.
+    let (matched, address_offset) = match (protocol, first) {
+        (ETH_P_IP, 12) => (PacketAddress::Source, 12),
+        (ETH_P_IP, 16) => (PacketAddress::Destination, 16),
+        (ETH_P_IPV6, 8..24) => (PacketAddress::Source, 8),
+        (ETH_P_IPV6, 24..40) => (PacketAddress::Destination, 24),
         _ => return None,
     };
     // Join the keys into one mask and one value of 128 bits. An IPv4 address takes the highest 32 bits.
     let mut mask = 0u128;
     let mut value = 0u128;
     for key in keys {
-        let word = key.offset.checked_sub(begin)? / 4;
+        let word = key.offset.checked_sub(address_offset)? / 4;
         let shift = 32 * 3u32.checked_sub(word)?;
         mask |= u128::from(key.mask) << shift;
         value |= u128::from(key.value) << shift;
     }
     let prefix = u8::try_from(mask.leading_ones()).ok().filter(|ones| mask.count_ones() == u32::from(*ones))?;
-    if words == 1 {
+    if protocol == ETH_P_IP {
         let address = u32::try_from(value >> 96).ok()?;
         return Ipv4Net::new(address.into(), prefix).ok().map(|net| (IpNet::V4(net), matched));
     }

@@ -39,7 +39,7 @@ fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, Ker
             let mut classes = sockets.dump(Netns::Host, "list traffic classes", request, parse_class)?;
             classes.sort_by_key(|class| class.minor);
             let filters = list_filters(sockets, link, ROOT_HANDLE)?;
-            let filter = |filter| if let Filter::Select(filter) = filter { Some(filter) } else { None };
+            let filter = |filter| if let Filter::Classify(filter) = filter { Some(filter) } else { None };
             let filters = filters.into_iter().filter_map(filter).collect();
             Ok(RootQdisc::Htb { default, classes, filters })
         }

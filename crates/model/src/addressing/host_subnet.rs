@@ -23,23 +23,23 @@ pub fn default_host_prefix(subnet: IpNet) -> u8 {
 /// `prefix` is the prefix length of the host subnets.
 #[must_use]
 pub fn preferred_host_subnet(subnet: IpNet, prefix: u8, host: IpAddr) -> IpNet {
-    part(subnet, prefix, bits(host))
+    nth_host_subnet(subnet, prefix, bits(host))
 }
 
 /// Returns all host subnets of `subnet` except `first`, starting after `first` and wrapping around. They have the same
 /// prefix length as `first`.
 pub fn other_host_subnets(subnet: IpNet, first: IpNet) -> impl Iterator<Item = IpNet> {
     let prefix = first.prefix_len();
-    let number = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
+    let index = bits(first.network()) >> (first.max_prefix_len() - prefix).min(127);
     let count = 1_u128.checked_shl(u32::from(prefix.saturating_sub(subnet.prefix_len()))).unwrap_or(u128::MAX);
-    (1..count).map(move |offset| part(subnet, prefix, number.wrapping_add(offset)))
+    (1..count).map(move |offset| nth_host_subnet(subnet, prefix, index.wrapping_add(offset)))
 }
 
-/// Returns the host subnet with the index `number`, modulo the number of host subnets.
-fn part(subnet: IpNet, prefix: u8, number: u128) -> IpNet {
-    let length = prefix.saturating_sub(subnet.prefix_len());
-    let number = if length >= 128 { number } else { number & ((1 << length) - 1) };
-    let offset = number.checked_shl(u32::from(subnet.max_prefix_len() - prefix)).unwrap_or_default();
+/// Returns the host subnet with this index, modulo the number of host subnets.
+fn nth_host_subnet(subnet: IpNet, prefix: u8, index: u128) -> IpNet {
+    let index_bits = prefix.saturating_sub(subnet.prefix_len());
+    let index = if index_bits >= 128 { index } else { index & ((1 << index_bits) - 1) };
+    let offset = index.checked_shl(u32::from(subnet.max_prefix_len() - prefix)).unwrap_or_default();
     let address = bits(subnet.network()) | offset;
     let address = match subnet {
         IpNet::V4(_) => IpAddr::from(Ipv4Addr::from_bits(u32::try_from(address).unwrap_or_default())),

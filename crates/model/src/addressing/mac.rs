@@ -11,6 +11,9 @@ use crate::hash::hash;
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
+    /// The all-zero address, for callers that must pass a MAC address but know or need none.
+    pub const PLACEHOLDER: Self = Self([0; 6]);
+
     /// Makes a unicast, locally administered address from random bytes, by setting the two lowest bits of the first
     /// byte (IEEE 802).
     #[must_use]

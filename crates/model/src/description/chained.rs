@@ -57,7 +57,7 @@ pub trait Chained: Sized {
     /// Reads and checks a configuration, and fills in defaults.
     ///
     /// # Errors
-    /// Code 7 (invalid configuration) or 2 (unsupported field), with the key's JSON path and its value.
+    /// `Code::InvalidConfig` or `Code::UnsupportedField`, with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
     /// Describes what the plugin adds to the container interface that `owner` identifies. `previous` is prevResult. The

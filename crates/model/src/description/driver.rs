@@ -137,7 +137,8 @@ pub enum ExistingLinks {
 /// Which network namespaces a driver accepts as sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
-    /// Any namespace except the host's, as with all reference plugins. The host's namespace is refused with code 8.
+    /// Any namespace except the host's, as with all reference plugins. The host's namespace is refused with
+    /// `Code::InvalidNetns`.
     Private,
     /// Only the host's namespace, as with Docker's network `host`.
     Host,
@@ -145,8 +146,8 @@ pub enum Isolation {
 
 /// Something that ADD needs from the host. STATUS checks it.
 ///
-/// If a need is unmet and ADD would fail, STATUS returns code 50. If containers would only have limited connectivity,
-/// STATUS returns code 51 to `cnm status`, and success to a runtime.
+/// If a need is unmet and ADD would fail, STATUS returns `Code::NotAvailable`. If containers would only have limited
+/// connectivity, STATUS returns `Code::LimitedConnectivity` to `cnm status`, and success to a runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// The host must be able to use this firewall backend.
@@ -155,20 +156,20 @@ pub enum Need {
     /// STATUS checks them anyway.
     KernelFeatures(Vec<KernelFeature>),
     /// A need that only some containers have, for example containers with bandwidth limits. If it is unmet, STATUS
-    /// reports code 51 (limited connectivity) instead of 50 (ADD would fail).
+    /// reports `Code::LimitedConnectivity` instead of `Code::NotAvailable`.
     ForSome(Box<Need>),
     /// The host must be able to use this backend of the plugin `firewall` ([`Forwarding`](crate::Forwarding)).
     Forwarding(ForwardingBackend),
-    /// The host must have a parent interface of this name. STATUS reports code 50 (ADD would fail) if the interface is
-    /// missing, and code 51 (limited connectivity) if it is down.
+    /// The host must have a parent interface of this name. STATUS reports `Code::NotAvailable` if the interface is
+    /// missing, and `Code::LimitedConnectivity` if it is down.
     Parent(String),
-    /// If the host's link of this name is down, STATUS reports limited connectivity (code 51). A missing link is fine,
+    /// If the host's link of this name is down, STATUS reports `Code::LimitedConnectivity`. A missing link is fine,
     /// because ADD creates it.
     NotDown(String),
     /// The bridge of this name must have VLAN filtering on. If the bridge does not exist yet, the kernel must support
     /// VLAN filtering.
     VlanFiltering(String),
-    /// The module `br_netfilter` must be loaded; otherwise STATUS reports limited connectivity (code 51).
+    /// The module `br_netfilter` must be loaded; otherwise STATUS reports `Code::LimitedConnectivity`.
     BridgeNetfilter,
     /// The container DNS server, `cnm-resolver`, must be installed.
     DnsServer,
@@ -192,7 +193,7 @@ pub trait Driver: Sized {
     /// Reads and checks a configuration, and fills in defaults.
     ///
     /// # Errors
-    /// Code 7 (invalid configuration) or 2 (unsupported field), with the key's JSON path and its value.
+    /// `Code::InvalidConfig` or `Code::UnsupportedField`, with the key's JSON path and its value.
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error>;
 
     /// Returns the `type` of the IPAM plugin that gives the addresses; `None` if the network has none.

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::{DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule};
+use crate::{
+    ALL_LINKS, DefaultRoute, Kernel, KernelError, KernelFeature, Link, LinkName, Netns, Route, RouteLookup, RoutingRule,
+};
 
 /// Read-only access to the host's links and routes, which a plugin needs to complete its configuration.
 pub trait Host {
@@ -46,8 +48,7 @@ impl<K: Kernel + ?Sized> Host for RefCell<&mut K> {
     }
 
     fn links(&self) -> Result<Vec<Link>, KernelError> {
-        // The master index 0 selects all links, instead of one bridge's ports.
-        self.borrow_mut().links(Netns::Host, 0)
+        self.borrow_mut().links(Netns::Host, ALL_LINKS)
     }
 
     fn addresses(&self, link: u32) -> Result<Vec<IpNet>, KernelError> {

@@ -12,6 +12,9 @@ use crate::{
     LinkSpec, Mac, Netns, PortVlan, Qdiscs, RoutingRule, SourceRule, StateFiles,
 };
 
+/// The `master` argument of [`Kernel::links`] that selects all links, instead of the ports of one bridge or VRF.
+pub const ALL_LINKS: u32 = 0;
+
 /// The route that the kernel chooses for one destination (`RTM_GETROUTE`, `ip route get`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RouteLookup {
@@ -100,17 +103,17 @@ pub trait Kernel {
     /// Looks up a link; `None` if it does not exist.
     fn link(&mut self, netns: Netns, name: &LinkName) -> Result<Option<Link>, KernelError>;
 
-    /// Lists the ports of the master with this index, or all links if `master` is 0.
+    /// Lists the ports of the master with this index, or all links if `master` is [`ALL_LINKS`].
     fn links(&mut self, netns: Netns, master: u32) -> Result<Vec<Link>, KernelError>;
 
     /// Lists the host's links for which `is_selected` returns true. An implementation with a link cache can override
     /// this method to avoid cloning all links.
     fn select_links(&mut self, is_selected: &dyn Fn(&Link) -> bool) -> Result<Vec<Link>, KernelError> {
-        Ok(self.links(Netns::Host, 0)?.into_iter().filter(is_selected).collect())
+        Ok(self.links(Netns::Host, ALL_LINKS)?.into_iter().filter(is_selected).collect())
     }
 
-    /// Returns whether any host link is in the link group `group` (`IFLA_GROUP`). Unless `master` is 0, only the ports
-    /// of the bridge or VRF with that index count.
+    /// Returns whether any host link is in the link group `group` (`IFLA_GROUP`). Unless `master` is [`ALL_LINKS`],
+    /// only the ports of the bridge or VRF with that index count.
     ///
     /// Every DEL calls this, so implementations should stop listing at the first such link.
     fn has_link_of_group(&mut self, master: u32, group: u32) -> Result<bool, KernelError> {

@@ -12,12 +12,12 @@ pub(crate) mod tag;
 
 use ipnet::IpNet;
 
-use self::tag::{FOREIGN, HASH_DIGITS, MAX_ALIAS, MAX_COMMENT, OwnerTag, cut};
+use self::tag::{FOREIGN_PREFIX, HASH_DIGITS, MAX_ALIAS, MAX_COMMENT, OwnerTag, truncate};
 use crate::Mac;
 use crate::hash::{hash, hex_of_sha512};
 
 /// The value of the two highest bits (`01`) in every [`Owner::route_metric`], by which such metrics are recognised.
-const ROUTE_METRICS: u32 = 1 << 30;
+const ROUTE_METRIC_MARK: u32 = 1 << 30;
 
 /// The identity of an attachment: one interface of a container on one network.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -91,13 +91,13 @@ impl Owner {
     /// probability that two have the same metric is about 1 in 50,000.
     #[must_use]
     pub fn route_metric(&self) -> u32 {
-        u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRICS
+        u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRIC_MARK
     }
 
     /// Returns whether a metric is [`Owner::route_metric`] of some attachment.
     #[must_use]
     pub const fn is_route_metric(metric: u32) -> bool {
-        metric >> 30 == ROUTE_METRICS >> 30
+        metric >> 30 == ROUTE_METRIC_MARK >> 30
     }
 
     /// Returns this attachment's tag: the hashes that identify it in firewall comments and link aliases.
@@ -117,7 +117,7 @@ impl Owner {
     #[must_use]
     pub fn comment(&self) -> String {
         let text = format!("{}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        cut(text.replace('"', ""), MAX_COMMENT)
+        truncate(text.replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the comment of a published port's nftables map element: the attachment's hashes (`OwnerTag`), a 16-digit
@@ -129,7 +129,7 @@ impl Owner {
         let container = OwnerTag::short_hash(&self.container);
         let text =
             format!("{} {container}, net: {}, if: {}, id: {}", self.tag(), self.network, self.ifname, self.container);
-        cut(text.replace('"', ""), MAX_COMMENT)
+        truncate(text.replace('"', ""), MAX_COMMENT)
     }
 
     /// Returns the alias (`IFLA_IFALIAS`) of the attachment's link, at most 255 bytes:
@@ -151,7 +151,7 @@ impl Owner {
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let foreign: String = foreign.iter().flat_map(|link| [FOREIGN, link, " "]).collect();
+        let foreign: String = foreign.iter().flat_map(|link| [FOREIGN_PREFIX, link, " "]).collect();
         let Self { network, container, ifname } = self;
         let alias =
             |list: &str| format!("cnm {} {foreign}[{list}] net: {network}, if: {ifname}, id: {container}", self.tag());
@@ -164,7 +164,7 @@ impl Owner {
         if let Some(name) = name {
             text += &format!(", name: {name}");
         }
-        cut(text, MAX_ALIAS)
+        truncate(text, MAX_ALIAS)
     }
 
     /// Parses an alias made by [`Owner::alias`]. Returns `None` for other aliases, and if the names were truncated.
@@ -180,7 +180,7 @@ impl Owner {
     /// Returns the alias (`IFLA_IFALIAS`) of a link that the endpoints of `network` share: `cnm network <hash> <name>`.
     #[must_use]
     pub fn network_alias(network: &str) -> String {
-        cut(format!("cnm network {} {network}", hex_of_sha512(network, HASH_DIGITS)), MAX_ALIAS)
+        truncate(format!("cnm network {} {network}", hex_of_sha512(network, HASH_DIGITS)), MAX_ALIAS)
     }
 
     /// Returns the network's name in an alias that [`Owner::network_alias`] has made. `None` for other aliases, and if

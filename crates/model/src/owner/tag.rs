@@ -21,7 +21,7 @@ pub(crate) const TAG_LENGTH: usize = 2 * HASH_DIGITS + 1;
 
 /// The prefix in a veth's alias for a link that the network uses, but cnm has not created. For example, `foreign:br0`
 /// names an administrator's bridge.
-pub(super) const FOREIGN: &str = "foreign:";
+pub(super) const FOREIGN_PREFIX: &str = "foreign:";
 
 /// Identifies an attachment at the beginning of firewall comments and link aliases:
 /// `<hash of the network>-<hash of the endpoint>`, 16 hexadecimal digits each.
@@ -41,8 +41,8 @@ impl OwnerTag {
         let text = text.strip_prefix("cnm ").unwrap_or(text);
         let tag = text.get(..TAG_LENGTH)?;
         let (network, endpoint) = tag.split_once('-')?;
-        let hex = |part: &str| part.len() == HASH_DIGITS && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-        (hex(network) && hex(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
+        let is_hash = |part: &str| part.len() == HASH_DIGITS && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_hash(network) && is_hash(endpoint)).then(|| Self { network: network.into(), endpoint: endpoint.into() })
     }
 
     /// Reads the hash of the container id from a comment made by `Owner::container_comment`. `None` for other
@@ -70,18 +70,21 @@ impl OwnerTag {
     /// Returns the comment of a firewall rule or set element that the endpoints of `network` share.
     #[must_use]
     pub fn shared_comment(network: &str) -> String {
-        cut(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
+        truncate(format!("{}, net: {network}", Self::shared(network)).replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the firewall comment for an object of the whole `network`, including a hash of the string `of`.
+    /// Returns the firewall comment for an object of the whole `network`, including a hash of `hashed_text`.
     ///
     /// An overlay uses the hash to record which hosts may send VXLAN packets:
     ///
-    /// - If the hosts are configured, `of` lists them. ADD can then compare one hash instead of each host.
-    /// - If a control plane such as `overlay-agent` finds the hosts, `of` is the control plane's name.
+    /// - If the hosts are configured, `hashed_text` lists them. ADD can then compare one hash instead of each host.
+    /// - If a control plane such as `overlay-agent` finds the hosts, `hashed_text` is the control plane's name.
     #[must_use]
-    pub fn shared_comment_with_hash(network: &str, of: &str) -> String {
-        cut(format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(of)).replace('"', ""), MAX_COMMENT)
+    pub fn shared_comment_with_hash(network: &str, hashed_text: &str) -> String {
+        truncate(
+            format!("{} {}, net: {network}", Self::shared(network), Self::short_hash(hashed_text)).replace('"', ""),
+            MAX_COMMENT,
+        )
     }
 
     /// Returns the first 16 hexadecimal digits of the SHA-512 hash of a string.
@@ -99,7 +102,7 @@ impl OwnerTag {
     /// Returns the names of the network's links that another program has created, as listed in an alias made by
     /// `Owner::full_alias`.
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
-        alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN))
+        alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN_PREFIX))
     }
 
     /// Reads the addresses from an alias made by `Owner::alias`.
@@ -117,10 +120,10 @@ impl fmt::Display for OwnerTag {
     }
 }
 
-/// Truncates a string to at most `most` bytes, at a character boundary.
-pub(crate) fn cut(mut text: String, most: usize) -> String {
-    if text.len() > most {
-        let end = (0..=most).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
+/// Truncates a string to at most `max_bytes` bytes, at a character boundary.
+pub(crate) fn truncate(mut text: String, max_bytes: usize) -> String {
+    if text.len() > max_bytes {
+        let end = (0..=max_bytes).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
         text.truncate(end);
     }
     text

@@ -11,10 +11,10 @@ use ipnet::IpNet;
 
 use crate::network_group;
 
-/// `RT_TABLE_LOCAL`: the host's own addresses.
-const LOCAL: u32 = 255;
-/// `RT_TABLE_MAIN`: the ordinary routing table.
-const MAIN: u32 = 254;
+/// The routing table with the host's own addresses.
+const RT_TABLE_LOCAL: u32 = 255;
+/// The ordinary routing table.
+const RT_TABLE_MAIN: u32 = 254;
 
 /// Priority of the rules that let an internal network reach the host.
 ///
@@ -71,8 +71,9 @@ impl RoutingRule {
         let everywhere = everywhere.map(|any| IpNet::new_assert(any, 0));
         // Repeat the kernel's `lookup local` rule. It normally comes first, but hosts with VRFs move it after all other
         // rules. The `prohibit` rule would then drop packets to the host itself.
-        let to_host = everywhere.iter().map(|all| rule(TO_HOST, *all, RuleAction::Lookup(LOCAL)));
-        let to_subnets = subnets.iter().map(|subnet| rule(TO_SUBNET, subnet.trunc(), RuleAction::Lookup(MAIN)));
+        let to_host = everywhere.iter().map(|all| rule(TO_HOST, *all, RuleAction::Lookup(RT_TABLE_LOCAL)));
+        let to_subnets =
+            subnets.iter().map(|subnet| rule(TO_SUBNET, subnet.trunc(), RuleAction::Lookup(RT_TABLE_MAIN)));
         let to_others = everywhere.iter().map(|all| rule(TO_OTHERS, *all, RuleAction::Prohibit));
         to_host.chain(to_subnets).chain(to_others).collect()
     }
@@ -88,10 +89,10 @@ impl RoutingRule {
         vec![
             // Let packets reach the host itself before the `prohibit` rules below can drop them. The kernel's own
             // `lookup local` rule is not enough, because hosts with VRFs move it after all other rules.
-            rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(LOCAL)),
+            rule(FROM_TUNNEL_TO_HOST, device, everywhere, RuleAction::Lookup(RT_TABLE_LOCAL)),
             // `iif lo` matches the packets that the host itself sends.
-            rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(MAIN)),
-            rule(INTO_TUNNEL, device, subnet, RuleAction::Lookup(MAIN)),
+            rule(INTO_TUNNEL, "lo", subnet, RuleAction::Lookup(RT_TABLE_MAIN)),
+            rule(INTO_TUNNEL, device, subnet, RuleAction::Lookup(RT_TABLE_MAIN)),
             rule(NOT_INTO_TUNNEL, "", subnet, RuleAction::Prohibit),
             rule(NOT_INTO_TUNNEL, device, everywhere, RuleAction::Prohibit),
         ]

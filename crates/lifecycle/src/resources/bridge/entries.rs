@@ -32,7 +32,10 @@ pub(crate) fn check(session: &mut Session<'_>, entries: &BridgeEntries) -> Resul
     let mac = mac_of(session, link)?;
     let index = session.index(Netns::Host, port)?;
     if !session.kernel.fdb(Netns::Host, index)?.contains(&FdbEntry { mac, vtep: None }) {
-        return Err(missing(format!("forwarding entry {mac} master of {port} on the host")));
+        return Err(missing(format!("forwarding entry {mac} master of {port} on the host")).with_details(format!(
+            "the bridge {bridge} has no static entry for the container's MAC address; `bridge fdb` lists such \
+             entries with the flag `master`"
+        )));
     }
     let index = session.index(Netns::Host, bridge)?;
     let neighbours = session.kernel.neighbours(Netns::Host, index)?;
@@ -91,8 +94,9 @@ fn addresses_of(alias: &str) -> Option<Vec<IpAddr>> {
 }
 
 fn delete_neighbours(kernel: &mut dyn Kernel, bridge: &str, addresses: Vec<IpAddr>) -> Result<(), Error> {
-    // The MAC address is a placeholder: the kernel finds the entry to delete by the IP address alone.
-    let delete = |ip| Change::DeleteNeighbour(LinkName::Name(bridge.to_owned()), Neighbour { ip, mac: Mac([0; 6]) });
+    // The kernel finds the entry to delete by the IP address alone.
+    let delete =
+        |ip| Change::DeleteNeighbour(LinkName::Name(bridge.to_owned()), Neighbour { ip, mac: Mac::PLACEHOLDER });
     let changes: Vec<Change> = addresses.into_iter().map(delete).collect();
     apply_all(kernel, Netns::Host, &changes, &[ENOENT, ENODEV])
 }

@@ -25,7 +25,7 @@ pub(crate) fn set_default_metrics(
 ) -> Result<(), Error> {
     for (name, route) in default_routes(resources) {
         route.link = session.index(Netns::Sandbox, name)?;
-        route.priority = metric_of_add(session, request, route)?;
+        route.priority = choose_default_metric(session, request, route)?;
     }
     Ok(())
 }
@@ -42,14 +42,16 @@ pub(crate) fn set_missing_default_metrics(
             continue;
         }
         route.link = session.index(Netns::Sandbox, name)?;
-        route.priority = metric_of_add(session, request, route)?;
+        route.priority = choose_default_metric(session, request, route)?;
 
         // The restored route must not take the traffic from a network that was connected later. Such a network has a
         // higher link index. Among IPv4 routes with equal metrics, the newest wins, so raise the metric in a tie.
-        let rivals = routes_of_other_links(session, route)?;
-        let is_replaced = rivals.iter().any(|rival| rival.link > route.link && rival.priority == route.priority);
+        let competing_routes = routes_of_other_links(session, route)?;
+        let is_replaced = competing_routes
+            .iter()
+            .any(|competing| competing.link > route.link && competing.priority == route.priority);
         if is_replaced && route.dst.addr().is_ipv4() {
-            route.priority = free_metric(&rivals, route.priority);
+            route.priority = free_metric(&competing_routes, route.priority);
         }
     }
     Ok(())
@@ -103,17 +105,21 @@ fn is_default(route: &Route) -> bool {
 ///
 /// - If a metric is configured, the route gets the first free metric from that value on.
 /// - Otherwise the route gets a higher metric than all other default routes. It takes over only when they are deleted.
-fn metric_of_add(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
+fn choose_default_metric(session: &mut Session<'_>, request: Option<&Request>, route: &Route) -> Result<u32, Error> {
     if route.link <= FIRST_LINK || request.is_some_and(|request| may_replace_gateway(request, route)) {
         return Ok(route.priority);
     }
 
-    let rivals = routes_of_other_links(session, route)?;
+    let competing_routes = routes_of_other_links(session, route)?;
     // `priority` is the metric, and 0 means that none is configured.
     if route.priority == 0 {
-        return Ok(rivals.iter().map(|rival| rival.priority.saturating_add(1)).max().unwrap_or_default());
+        return Ok(competing_routes
+            .iter()
+            .map(|competing| competing.priority.saturating_add(1))
+            .max()
+            .unwrap_or_default());
     }
-    Ok(free_metric(&rivals, route.priority))
+    Ok(free_metric(&competing_routes, route.priority))
 }
 
 /// Returns the sandbox's default routes that compete with `route`: same address family, but through another link.
@@ -135,17 +141,15 @@ fn free_metric(routes: &[DefaultRoute], first: u32) -> u32 {
 ///   networks' default routes. Any other route must have exactly that metric.
 /// - The table is compared only if one is configured, because `vrf` or `sbr` may have moved the route.
 pub(crate) fn check(session: &mut Session<'_>, netns: Netns, name: &str, want: &Route) -> Result<(), Error> {
-    let by = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
-    let object = || format!("route {}{by} on {name} {netns}", want.dst.trunc());
+    let via = want.gateway.map(|gateway| format!(" via {gateway}")).unwrap_or_default();
+    let object = || format!("route {}{via} on {name} {netns}", want.dst.trunc());
     let link = session.link(netns, name)?.ok_or_else(|| missing(object()))?;
     // A metric (`priority`) or table of 0 means that none is configured.
     let is_wanted = |route: &Route| {
-        route.dst.trunc() == want.dst.trunc()
-            && route.gateway == want.gateway
-            && (want.priority == 0
-                || route.priority == want.priority
-                || (is_default(want) && route.priority > want.priority))
-            && want.table.is_none_or(|table| table == 0 || route.table == Some(table))
+        let is_ranked_later = is_default(want) && route.priority > want.priority;
+        let has_metric = want.priority == 0 || route.priority == want.priority || is_ranked_later;
+        let has_table = want.table.is_none_or(|table| table == 0 || route.table == Some(table));
+        route.dst.trunc() == want.dst.trunc() && route.gateway == want.gateway && has_metric && has_table
     };
     if session.kernel.routes(netns, link.index)?.iter().any(is_wanted) { Ok(()) } else { Err(missing(object())) }
 }

@@ -12,8 +12,8 @@ use crate::session::Session;
 /// kernel is recognised by listing at least its default rules.
 pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
-    let has_rules = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
-    if !has_rules || actual.contains(rule) {
+    let has_policy_routing = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
+    if !has_policy_routing || actual.contains(rule) {
         return Ok(());
     }
     Err(missing(format!("routing rule {}: {rule} on the host", rule.priority)))

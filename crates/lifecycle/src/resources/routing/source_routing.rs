@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use cni::Error;
 use ipnet::IpNet;
 use model::errno::{ENOENT, ESRCH};
-use model::{Change, KeptRoutes, Kernel, LinkName, Netns, Owner, Route, Source, SourceRouting, SourceRule};
+use model::{ALL_LINKS, Change, KeptRoutes, Kernel, LinkName, Netns, Owner, Route, Source, SourceRouting, SourceRule};
 
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
@@ -38,17 +38,17 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
     let link = session.index(Netns::Sandbox, &routing.link)?;
     let routes = session.kernel.routes(Netns::Sandbox, link)?;
     let mut used = used_tables(session.kernel, &rules)?;
-    let mut chosen = Vec::new();
+    let mut assigned_tables = Vec::new();
     for source in &routing.sources {
-        let table = match table_of(&rules, &routes, source, &chosen) {
+        let table = match find_assigned_table(&rules, &routes, source, &assigned_tables) {
             Some(table) => table,
             None => (FIRST_TABLE..).find(|table| !used.contains(table)).unwrap_or(FIRST_TABLE),
         };
         used.insert(table);
-        chosen.push(table);
+        assigned_tables.push(table);
 
         add_rule(session, &rules, source, table);
-        let mut copies = routes_of(routing, source, &routes);
+        let mut copies = routes_to_copy(routing, source, &routes);
         copies.extend(missing_default_route(source, &routes, table));
         for route in copies {
             session.queue(Netns::Sandbox, Change::AddRoute(Route { link, table: Some(table), ..route }));
@@ -56,7 +56,7 @@ pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Resu
     }
     session.flush()?;
 
-    let moved = routes.into_iter().filter(|route| is_moved(route) && !is_kept(routing, route));
+    let moved = routes.into_iter().filter(|route| must_copy(route) && !stays_in_main(routing, route));
     // Ignore ESRCH: the route is already deleted.
     apply_all(session.kernel, Netns::Sandbox, &moved.map(Change::DeleteRoute).collect::<Vec<_>>(), &[ESRCH])
 }
@@ -72,8 +72,13 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
 /// Finds the routing table that an earlier ADD has assigned to a source address.
 ///
 /// Normally the address's `ip rule` names the table. A failed ADD may have left a table with the address's routes, but
-/// no rule. The search for such a table skips `chosen`, the tables of other addresses.
-fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u32]) -> Option<u32> {
+/// no rule. The search for such a table skips `assigned_tables`, the tables of other addresses.
+fn find_assigned_table(
+    rules: &[SourceRule],
+    routes: &[Route],
+    source: &Source,
+    assigned_tables: &[u32],
+) -> Option<u32> {
     if let Some(rule) = rules.iter().find(|rule| rule.source == source.address.addr()) {
         return Some(rule.table);
     }
@@ -81,23 +86,22 @@ fn table_of(rules: &[SourceRule], routes: &[Route], source: &Source, chosen: &[u
         .iter()
         .filter(|route| is_default_of(route, source) || is_subnet_of(route, source))
         .filter_map(|route| route.table)
-        .filter(|table| !KERNEL_TABLES.contains(table) && !chosen.contains(table))
+        .filter(|table| !KERNEL_TABLES.contains(table) && !assigned_tables.contains(table))
         .find(|table| rules.iter().all(|rule| rule.table != *table))
 }
 
 /// Returns the tables that have rules or routes.
 fn used_tables(kernel: &mut dyn Kernel, rules: &[SourceRule]) -> Result<BTreeSet<u32>, Error> {
     let mut used: BTreeSet<u32> = rules.iter().map(|rule| rule.table).chain(KERNEL_TABLES).collect();
-    // The master index 0 selects all links.
-    for link in kernel.links(Netns::Sandbox, 0)? {
+    for link in kernel.links(Netns::Sandbox, ALL_LINKS)? {
         used.extend(kernel.routes(Netns::Sandbox, link.index)?.iter().filter_map(|route| route.table));
     }
     Ok(used)
 }
 
-/// Whether a route moves from `main` to the per-address routing tables. IPv6 link-local and multicast routes do not
-/// move, because neighbour discovery needs them in `main`.
-fn is_moved(route: &Route) -> bool {
+/// Whether a route is copied from `main` to the per-address routing tables. IPv6 link-local and multicast routes are
+/// left alone, because neighbour discovery needs them in `main`.
+fn must_copy(route: &Route) -> bool {
     let is_link_local =
         matches!(route.dst.addr(), IpAddr::V6(dst) if dst.is_unicast_link_local() || dst.is_multicast());
     route.table == Some(TABLE_MAIN) && !is_link_local
@@ -112,7 +116,7 @@ fn is_subnet_of(route: &Route, source: &Source) -> bool {
 }
 
 /// Whether a route stays in the table `main` after it was copied to the per-address routing tables.
-fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
+fn stays_in_main(routing: &SourceRouting, route: &Route) -> bool {
     match routing.kept {
         KeptRoutes::Nothing => false,
         KeptRoutes::Subnets => routing.sources.iter().any(|source| is_subnet_of(route, source)),
@@ -125,10 +129,10 @@ fn is_kept(routing: &SourceRouting, route: &Route) -> bool {
 /// - A route with a gateway is copied if the gateway is in `source`'s subnet.
 /// - A route with only a preferred source (`src`) is copied if `src` is in that subnet.
 /// - Any other route is copied, unless it leads to a different subnet of the same link.
-fn routes_of(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
+fn routes_to_copy(routing: &SourceRouting, source: &Source, routes: &[Route]) -> Vec<Route> {
     let subnet = source.address;
     let mut copies = Vec::new();
-    for route in routes.iter().filter(|route| is_moved(route) && route.dst.addr().is_ipv4() == subnet.addr().is_ipv4())
+    for route in routes.iter().filter(|route| must_copy(route) && route.dst.addr().is_ipv4() == subnet.addr().is_ipv4())
     {
         let belongs = match route.gateway.or(route.source) {
             Some(address) => subnet.contains(&address),

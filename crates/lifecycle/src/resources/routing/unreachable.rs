@@ -1,8 +1,7 @@
 //! Routes of type `unreachable` with a very high metric. While a subnet has no better route, the kernel refuses packets
 //! to the subnet instead of sending them through the default route.
 //!
-//! Such routes have no link, so `Kernel::routes` lists them under link index 0. The metric (`priority`) is a hash that
-//! identifies the route's network or attachment.
+//! The metric (`priority`) is a hash that identifies the route's network or attachment.
 
 use cni::Error;
 use model::errno::ESRCH;
@@ -11,9 +10,12 @@ use model::{Change, Kernel, Netns, Owner, Route};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
+/// The link index under which `Kernel::routes` lists `unreachable` routes, which have no link.
+const NO_LINK: u32 = 0;
+
 pub(crate) fn check(session: &mut Session<'_>, netns: Netns, route: &Route) -> Result<(), Error> {
     let is_wanted = |other: &Route| (other.dst, other.priority) == (route.dst, route.priority);
-    if session.kernel.routes(netns, 0)?.iter().any(is_wanted) {
+    if session.kernel.routes(netns, NO_LINK)?.iter().any(is_wanted) {
         return Ok(());
     }
     Err(missing(format!("route unreachable {} {netns}", route.dst)))
@@ -34,6 +36,6 @@ pub(crate) fn delete_in_sandbox(kernel: &mut dyn Kernel, owner: &Owner) -> Resul
 
 fn delete(kernel: &mut dyn Kernel, netns: Netns, is_selected: impl Fn(&Route) -> bool) -> Result<(), Error> {
     let changes: Vec<Change> =
-        kernel.routes(netns, 0)?.into_iter().filter(is_selected).map(Change::DeleteRoute).collect();
+        kernel.routes(netns, NO_LINK)?.into_iter().filter(is_selected).map(Change::DeleteRoute).collect();
     apply_all(kernel, netns, &changes, &[ESRCH])
 }

@@ -6,7 +6,7 @@
 use cni::Error;
 use ipnet::IpNet;
 use model::errno::{EEXIST, EINVAL, ENODEV, ESRCH};
-use model::{Address, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Owner, Route, VrfPort};
+use model::{ALL_LINKS, Address, Change, Kernel, Link, LinkKind, LinkName, LinkSpec, Netns, Owner, Route, VrfPort};
 
 use super::source_routing::{KERNEL_TABLES, TABLE_MAIN};
 use crate::errors::{apply_all, drift, missing};
@@ -46,8 +46,7 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
 
     if link.master != vrf {
         session.apply(Netns::Sandbox, Change::Master(LinkName::Index(link.index), vrf))?;
-        // Clear the session's link cache, which is outdated after this change.
-        session.forget();
+        session.clear_cache();
     }
 
     let addresses: Vec<Change> =
@@ -93,7 +92,7 @@ fn delete_outdated_vrf(session: &mut Session<'_>, config: &VrfPort) -> Result<bo
     let is_only_port = matches!(ports.as_slice(), [only] if only.name == config.link);
     if is_only_port {
         session.apply(Netns::Sandbox, Change::DeleteLink(LinkName::Index(vrf.index)))?;
-        session.forget();
+        session.clear_cache();
     }
     Ok(is_only_port)
 }
@@ -112,7 +111,7 @@ fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
             Err(error) if error.errno == EEXIST => {}
             other => drop(other?),
         }
-        session.forget();
+        session.clear_cache();
     }
 
     let link = session.link(Netns::Sandbox, name)?;
@@ -134,8 +133,7 @@ fn ensure(session: &mut Session<'_>, config: &VrfPort) -> Result<Vrf, Error> {
 
 /// Returns the first routing table that no VRF of the sandbox has.
 fn unused_table(kernel: &mut dyn Kernel) -> Result<u32, Error> {
-    // The master index 0 lists all links.
-    let links = kernel.links(Netns::Sandbox, 0)?;
+    let links = kernel.links(Netns::Sandbox, ALL_LINKS)?;
     let is_used =
         |table: u32| KERNEL_TABLES.contains(&table) || links.iter().any(|link| link.kind == LinkKind::Vrf { table });
     Ok((1..).find(|table| !is_used(*table)).unwrap_or(1))

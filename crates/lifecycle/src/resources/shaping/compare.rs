@@ -2,20 +2,22 @@
 //! the reference plugin creates for the same configuration.
 
 use cni::Error;
-use model::{Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping};
+use model::{
+    Classification, Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping,
+};
 
-use super::{find_port, ifb};
+use super::{find_host_veth, ifb};
 use crate::errors::drift;
 
 /// Checks that the kernel's qdiscs enforce an attachment's configured rate limits.
 ///
-/// Traffic to the container is limited at `port`, the host's end of the veth pair. A root qdisc limits only what its
-/// link sends, so traffic from the container is redirected from `port` to an ifb device, and limited there.
+/// Traffic to the container is limited at the host's end of the veth pair. A root qdisc limits only what its
+/// link sends, so traffic from the container is redirected from that veth to an ifb device, and limited there.
 pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<(), Error> {
-    let port = find_port(kernel, shaping)?;
-    let at_port = kernel.qdiscs(port.index)?;
+    let host_veth = find_host_veth(kernel, shaping)?;
+    let veth_qdiscs = kernel.qdiscs(host_veth.index)?;
     if let Some(limit) = shaping.ingress {
-        check_root(&port.name, &at_port, limit, &shaping.limited, PacketAddress::Source)?;
+        check_root(&host_veth.name, &veth_qdiscs, limit, &shaping.limited, PacketAddress::Source)?;
     }
     let Some(limit) = shaping.egress else { return Ok(()) };
     let object = format!("ifb {} on the host", shaping.owner.ifb_name());
@@ -23,10 +25,10 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     if !ifb.up {
         return Err(drift(object, "is down"));
     }
-    let at_ifb = kernel.qdiscs(ifb.index)?;
-    check_root(&ifb.name, &at_ifb, limit, &shaping.limited, PacketAddress::Destination)?;
-    let object = format!("link {} on the host", port.name);
-    match at_port.ingress.and_then(|ingress| ingress.redirect) {
+    let ifb_qdiscs = kernel.qdiscs(ifb.index)?;
+    check_root(&ifb.name, &ifb_qdiscs, limit, &shaping.limited, PacketAddress::Destination)?;
+    let object = format!("link {} on the host", host_veth.name);
+    match veth_qdiscs.ingress.and_then(|ingress| ingress.redirect) {
         Some(to) if to == ifb.index => Ok(()),
         Some(_) => Err(drift(object, format!("redirects incoming traffic elsewhere, not to {}", ifb.name))),
         None => Err(drift(object, format!("does not redirect incoming traffic to {}", ifb.name))),
@@ -43,25 +45,25 @@ fn check_root(
     address: PacketAddress,
 ) -> Result<(), Error> {
     let object = format!("the queueing discipline of {name} on the host");
-    // `classes()` is `None` if all traffic is limited. Otherwise it has htb's default class, the configured subnets,
-    // and the class for these subnets.
+    // `classes()` is `None` if all traffic is limited.
     let result = match (&qdiscs.root, limited.classes()) {
         (RootQdisc::Default, _) => Err("is missing: nothing is limited".into()),
         (RootQdisc::Other(kind), _) => Err(format!("is {kind}, which another program has created")),
         (RootQdisc::Tbf(bucket), None) => limit.compare(bucket),
         (RootQdisc::Htb { .. }, None) => check_classes(qdiscs, limit, LIMITED_CLASS),
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
-        (RootQdisc::Htb { filters, .. }, Some((default, subnets, class))) => {
+        (RootQdisc::Htb { filters, .. }, Some(Classification { subnets, subnet_class, default_class })) => {
             let unfiltered_subnet = subnets.iter().find(|subnet| {
                 // Besides a filter on `address`, accept one on the destination address: the reference plugin uses that
                 // for both incoming and outgoing traffic.
-                let same = |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == class;
+                let same =
+                    |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == subnet_class;
                 !filters
                     .iter()
                     .filter(same)
                     .any(|filter| filter.address == address || filter.address == PacketAddress::Destination)
             });
-            check_classes(qdiscs, limit, default).and_then(|()| match unfiltered_subnet {
+            check_classes(qdiscs, limit, default_class).and_then(|()| match unfiltered_subnet {
                 Some(subnet) => Err(format!("has no filter for {subnet}")),
                 None => Ok(()),
             })

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 
 use cni::Error;
 use model::errno::EEXIST;
-use model::{Kernel, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, leaving_group, network_group};
+use model::{ALL_LINKS, Kernel, Link, LinkKind, LinkName, LinkSpec, Mac, Netns, Owner, leaving_group, network_group};
 
 use crate::deletion::delete_links_of_network;
 
@@ -30,7 +30,7 @@ impl Ifb {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Creator {
     /// cnm created the device for this attachment.
-    Owner,
+    ThisAttachment,
     /// The reference plugin created the device for the same container, but it is unknown for which interface.
     Reference,
     /// Another program created the link, or cnm created it for another attachment.
@@ -45,7 +45,7 @@ fn creator(link: &Link, owner: &Owner) -> Creator {
     } else if link.group == 0 && link.alias.is_empty() {
         Creator::Reference
     } else if link.mac == Some(owner.ifb_mac()) {
-        Creator::Owner
+        Creator::ThisAttachment
     } else {
         Creator::Other
     }
@@ -66,7 +66,7 @@ pub(super) fn create(kernel: &mut dyn Kernel, owner: &Owner, mtu: u32) -> Result
             Ok(created) => return Ok(Ifb { name, index: created.index, up: false }),
             Err(error) if error.errno == EEXIST => {
                 let link = kernel.link(Netns::Host, &LinkName::Name(name))?;
-                if let Some(link) = link.filter(|link| creator(link, owner) == Creator::Owner) {
+                if let Some(link) = link.filter(|link| creator(link, owner) == Creator::ThisAttachment) {
                     return Ok(Ifb::of(&link));
                 }
                 refusal = Some(error);
@@ -86,7 +86,7 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
     for name in [owner.ifb_name(), owner.second_ifb_name()] {
         let Some(link) = kernel.link(Netns::Host, &LinkName::Name(name))? else { continue };
         match creator(&link, owner) {
-            Creator::Owner => return Ok(Some(Ifb::of(&link))),
+            Creator::ThisAttachment => return Ok(Some(Ifb::of(&link))),
             Creator::Reference => reference = Some(Ifb::of(&link)),
             Creator::Other => {}
         }
@@ -97,7 +97,7 @@ pub(super) fn find(kernel: &mut dyn Kernel, owner: &Owner) -> Result<Option<Ifb>
 /// Deletes the ifb devices of `network` whose attachments are not `valid`. The reference plugin's devices do not say
 /// which network they belong to, and stay.
 pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Owner]) -> Result<(), Error> {
-    let keep: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
+    let valid_macs: HashSet<Mac> = valid.iter().map(Owner::ifb_mac).collect();
     // GC moves links into `leaving_group` to delete them all at once. Search that group, too, because a killed GC may
     // have left devices in it. The names of all ifb devices of `bandwidth` begin with `bwp`.
     let groups = [network_group(network), leaving_group(network)];
@@ -105,9 +105,8 @@ pub(crate) fn remove_invalid(kernel: &mut dyn Kernel, network: &str, valid: &[Ow
         link.kind == LinkKind::Ifb
             && groups.contains(&link.group)
             && link.name.starts_with("bwp")
-            && link.mac.is_none_or(|mac| !keep.contains(&mac))
+            && link.mac.is_none_or(|mac| !valid_macs.contains(&mac))
     };
-    // The master index 0 selects all links.
-    let links = kernel.links(Netns::Host, 0)?;
+    let links = kernel.links(Netns::Host, ALL_LINKS)?;
     delete_links_of_network(kernel, network, &links.iter().filter(|link| is_garbage(link)).collect::<Vec<_>>())
 }

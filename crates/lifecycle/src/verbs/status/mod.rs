@@ -30,7 +30,7 @@ pub enum Problems {
     /// Only problems that would make every ADD fail. Runtimes get only these problems: after an error, containerd
     /// reports the whole node as not ready, and Nomad skips DEL.
     OfAdd,
-    /// Problems that would make the next ADD fail, and problems that limit the connectivity of containers (code 51).
+    /// Problems that would make the next ADD fail, and problems that limit the connectivity of containers.
     All,
 }
 
@@ -38,7 +38,7 @@ impl<D: Driver> Verbs<'_, D> {
     /// Checks whether ADD would succeed.
     ///
     /// # Errors
-    /// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
+    /// `Code::NotAvailable` if ADD would fail, `Code::LimitedConnectivity` if containers have limited connectivity.
     pub fn status(&self, kernel: &mut dyn Kernel, problems: Problems) -> Result<(), Error> {
         let Self { driver, ipam, request, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
@@ -48,7 +48,7 @@ impl<D: Driver> Verbs<'_, D> {
         let sample = SampleAdd {
             owner: &owner,
             network: &driver.network(),
-            endpoint: &driver.endpoint(&owner, Mac([0; 6])),
+            endpoint: &driver.endpoint(&owner, Mac::PLACEHOLDER),
             join: &|lease| driver.join(&owner, "", lease),
             request,
             ipam_conf: driver.ipam_conf(),
@@ -73,10 +73,10 @@ struct SampleAdd<'a> {
 impl SampleAdd<'_> {
     /// Checks that ADD could create its links and addresses on this host, and calls the IPAM plugin's STATUS.
     fn check(&self, kernel: &mut dyn Kernel, ipam: Option<&dyn Ipam>, problems: Problems) -> Result<(), Error> {
-        report(problems, check_links(kernel, self.network, self.endpoint.link.as_ref(), problems))?;
+        filter_problem(problems, check_links(kernel, self.network, self.endpoint.link.as_ref(), problems))?;
         let mut state = CallState::default();
         let session = &mut Session::new(kernel, &mut state);
-        self.check_bridges(session).map_err(not_available)?;
+        self.check_bridges(session).map_err(into_not_available)?;
 
         // Call the IPAM plugin's STATUS first. If an address range is invalid, the user then gets that plugin's
         // "invalid configuration" error instead of a later failure.
@@ -84,16 +84,16 @@ impl SampleAdd<'_> {
         let lease = sample_lease(self.request, self.ipam_conf);
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
-            Err(error) if is_lease_known && problems == Problems::All => return Err(not_available(error)),
+            Err(error) if is_lease_known && problems == Problems::All => return Err(into_not_available(error)),
             // Ignore other errors. `lease` is only a guess at the IPAM result, so a real ADD may still succeed:
             // - If the addresses cannot be predicted, `lease` is empty, which `join` refuses.
             // - A runtime may pass more address ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
 
-        report(problems, check_addresses(session, &join.network))?;
+        filter_problem(problems, check_addresses(session, &join.network))?;
         if problems == Problems::All {
-            next_add::check(session, self, &join).map_err(not_available)?;
+            next_add::check(session, self, &join).map_err(into_not_available)?;
         }
         Ok(())
     }
@@ -112,19 +112,19 @@ impl SampleAdd<'_> {
 /// Checks whether the host has what a driver or a chained plugin needs.
 ///
 /// # Errors
-/// Code 50 if ADD would fail, code 51 if containers have limited connectivity.
+/// `Code::NotAvailable` if ADD would fail, `Code::LimitedConnectivity` if containers have limited connectivity.
 pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems) -> Result<(), Error> {
     for need in needs {
         if problems == Problems::All && matches!(need, Need::Forwarding(_)) {
-            kernel.firewall().check_settings().map_err(unusable)?;
+            kernel.firewall().check_settings().map_err(not_available)?;
         }
-        report(problems, check_need(kernel, need))?;
+        filter_problem(problems, check_need(kernel, need))?;
     }
     Ok(())
 }
 
-/// Passes on the result of a check, but drops a connectivity error (code 51) unless `problems` asks for it.
-fn report(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
+/// Passes on the result of a check, but drops `Code::LimitedConnectivity` unless `problems` asks for it.
+fn filter_problem(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
     match checked {
         Err(error) if error.code == Code::LimitedConnectivity && problems == Problems::OfAdd => Ok(()),
         checked => checked,
@@ -133,13 +133,13 @@ fn report(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
 
 fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
-        Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(unusable),
+        Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(not_available),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
         // Only some containers have this need, for example containers with bandwidth limits.
-        Need::ForSome(need) => check_need(kernel, *need).map_err(limited),
+        Need::ForSome(need) => check_need(kernel, *need).map_err(into_limited_connectivity),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
-        Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(unusable),
-        Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(unusable),
+        Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(not_available),
+        Need::Forwarding(backend) => kernel.firewall().can_forward(backend).map_err(not_available),
         Need::Parent(name) => refuse_down(&find_parent(kernel, &name)?),
         Need::NotDown(name) => match kernel.link(Netns::Host, &LinkName::Name(name.clone()))? {
             Some(link) if !link.up => Err(Error::new(Code::LimitedConnectivity, format!("{name} is down"))
@@ -150,25 +150,25 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     }
 }
 
-/// Returns an error with code 50, which means that ADD would fail.
-fn unusable(reason: impl ToString) -> Error {
+/// Returns an error with `Code::NotAvailable`, which means that ADD would fail.
+fn not_available(reason: impl ToString) -> Error {
     Error::new(Code::NotAvailable, reason.to_string())
 }
 
-/// Sets an error's code to 50, which means that ADD would fail.
-fn not_available(error: Error) -> Error {
+/// Sets an error's code to `NotAvailable`, which means that ADD would fail.
+fn into_not_available(error: Error) -> Error {
     Error { code: Code::NotAvailable, ..error }
 }
 
-/// Sets an error's code to 51: connectivity is limited, but ADD succeeds for most containers.
-fn limited(error: Error) -> Error {
+/// Sets an error's code to `LimitedConnectivity`: connectivity is limited, but ADD succeeds for most containers.
+fn into_limited_connectivity(error: Error) -> Error {
     Error { code: Code::LimitedConnectivity, ..error }
 }
 
 /// Checks whether a network's addresses on the host, such as its gateway address, conflict with other links.
 ///
-/// ADD checks an address only when it assigns it. So a conflict gives code 50 (ADD would fail) if the address is not
-/// yet assigned, and code 51 (limited connectivity) otherwise.
+/// ADD checks an address only when it assigns it. So a conflict gives `Code::NotAvailable` if the address is not
+/// yet assigned, and `Code::LimitedConnectivity` otherwise.
 fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
     let mut outcome = Ok(());
     for resource in resources {
@@ -176,9 +176,9 @@ fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> R
         let Err(conflict) = refuse_conflict(session.kernel, link, address.net) else { continue };
         match session.link(Netns::Host, link)? {
             Some(link) if session.kernel.addresses(Netns::Host, link.index)?.contains(&address.net) => {
-                outcome = outcome.and(Err(limited(conflict)));
+                outcome = outcome.and(Err(into_limited_connectivity(conflict)));
             }
-            _ => return Err(not_available(conflict)),
+            _ => return Err(into_not_available(conflict)),
         }
     }
     outcome
@@ -190,7 +190,7 @@ fn check_bridge_filters_vlans(kernel: &mut dyn Kernel, name: &str) -> Result<(),
         None => check_vlan_filtering(kernel),
         Some(LinkKind::Bridge { vlan_filtering: false }) => {
             let advice = format!("switch it on with: ip link set {name} type bridge vlan_filtering 1");
-            Err(unusable(format!("bridge {name} has VLAN filtering off")).with_details(advice))
+            Err(not_available(format!("bridge {name} has VLAN filtering off")).with_details(advice))
         }
         Some(_) => Ok(()),
     }
@@ -233,7 +233,7 @@ fn check_links(
         // ADD does not create an unmanaged link, such as an administrator's bridge, so the link must exist.
         if let SharedResource::Unmanaged { name, kind } = resource {
             unmanaged::check(&mut Session::new(kernel, &mut CallState::default()), name, kind)
-                .map_err(not_available)?;
+                .map_err(into_not_available)?;
             check_need(kernel, Need::NotDown(name.clone()))?;
         }
     }
@@ -255,16 +255,16 @@ fn check_parent(
         // trunk's MTU, and cannot bring it up while the trunk is down.
         check_kernel_features(kernel, KernelFeature::of_link(&vlan.kind))?;
         let trunk = find_parent(kernel, vlan.attached_to().unwrap_or_default())?;
-        return check_mtu(mtu, trunk.mtu).and_then(|()| refuse_down(&trunk)).map_err(not_available);
+        return check_mtu(mtu, trunk.mtu).and_then(|()| refuse_down(&trunk)).map_err(into_not_available);
     }
 
     let parent = find_parent(kernel, name)?;
-    check_mtu(mtu, parent.mtu).map_err(not_available)?;
+    check_mtu(mtu, parent.mtu).map_err(into_not_available)?;
     if let Some(link) = endpoint {
         let mut state = CallState::default();
         let place = Parent { name: name.to_owned(), netns: Netns::Host };
         if let Some(conflict) = find_conflict(&mut Session::new(kernel, &mut state), &link.kind, &place) {
-            return Err(not_available(conflict));
+            return Err(into_not_available(conflict));
         }
     }
     refuse_down(&parent)
@@ -278,7 +278,7 @@ fn find_parent(kernel: &mut dyn Kernel, name: &str) -> Result<Link, Error> {
     })
 }
 
-/// Fails with code 51 if the parent is down: ADD succeeds, but the containers are cut off.
+/// Fails with `Code::LimitedConnectivity` if the parent is down: ADD succeeds, but the containers are cut off.
 fn refuse_down(parent: &Link) -> Result<(), Error> {
     let name = &parent.name;
     if parent.up {

@@ -10,7 +10,7 @@ use cni::Error;
 use ipnet::IpNet;
 use model::{Join, LinkKind, LinkSpec, Netns, Resource, SharedResource};
 
-use super::{SampleAdd, unusable};
+use super::{SampleAdd, not_available};
 use crate::advice::{IPV6_DISABLED, IPV6_MTU, IPV6_MTU_TOO_SMALL};
 use crate::endpoint::bridge_is_full;
 use crate::resources::{address, firewall, link, link_errors};
@@ -93,7 +93,7 @@ fn check_endpoint_link(session: &mut Session<'_>, spec: &LinkSpec, join: &Join) 
 
     match (mtu, join.result.ips.iter().find(|ip| ip.address.addr().is_ipv6())) {
         (Some(mtu), Some(ip)) if mtu < IPV6_MTU => {
-            Err(unusable(format!("MTU {mtu} is too small for the subnet {}", ip.address))
+            Err(not_available(format!("MTU {mtu} is too small for the subnet {}", ip.address))
                 .with_details(IPV6_MTU_TOO_SMALL))
         }
         _ => Ok(()),
@@ -113,12 +113,12 @@ fn refuse_disabled_ipv6(session: &mut Session<'_>, name: &str, address: IpNet) -
         // The IPv6 sysctl is missing. If an IPv4 sysctl exists, the cause is not a hidden `/proc/sys`, but a kernel
         // without IPv6.
         (_, None) if session.kernel.sysctl(Netns::Host, "net/ipv4/ip_forward")?.is_some() => {
-            return Err(unusable("the running kernel lacks IPv6")
+            return Err(not_available("the running kernel lacks IPv6")
                 .with_details("boot without ipv6.disable=1, or leave the IPv6 subnet out of ipam"));
         }
         _ => return Ok(()),
     };
-    Err(unusable(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
+    Err(not_available(format!("the address {address} cannot be added to {place}")).with_details(IPV6_DISABLED))
 }
 
 /// Fails if the host link `name` has an address that conflicts with the gateway address `wanted`. `resources` contains
