@@ -115,7 +115,7 @@ async fn pause_without_address(process: &mut Process, reason: &str) -> Option<Si
             } else {
                 // A network with `ingress` needs a host subnet, which the agent can claim only later. Keep the plugin's
                 // request until then, because the kernel does not show which networks have `ingress`.
-                process.note_ingress(&pending.request);
+                process.remember_ingress_request(&pending.request);
             },
         }
     }

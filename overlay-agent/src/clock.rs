@@ -6,9 +6,9 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// How long a restarted agent keeps the kernel entries and DNS names for a host that has sent no heartbeat yet. That
 /// host's containers may still be running, while the two agents have not found each other again.
-pub(crate) const STALE_TIME: Duration = Duration::from_secs(60);
+pub(crate) const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long an unreachable host stays a member, and an unused address range stays reserved for its host, in seconds.
-pub(crate) const CLAIM_LIFETIME: u64 = 30 * 24 * 3600;
+pub(crate) const CLAIM_LIFETIME_SECONDS: u64 = 30 * 24 * 3600;
 
 /// Returns the Unix time in seconds. In tests, it includes the virtual time by which tokio's clock is ahead.
 pub(crate) fn unix_time() -> u64 {

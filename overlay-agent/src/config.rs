@@ -39,7 +39,7 @@ pub struct Config {
     /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
     pub seeds: Vec<String>,
     /// One message for each malformed seed. The agent only logs these messages, but `overlay-agent --check` fails.
-    pub(crate) mistakes: Vec<String>,
+    pub(crate) seed_errors: Vec<String>,
     /// The keys in base64, as the file has them. Join tokens contain them in this form.
     pub(crate) encoded_keys: Vec<String>,
     /// The keys that encrypt the datagrams.
@@ -61,8 +61,8 @@ pub struct Config {
 
 #[derive(Deserialize)]
 struct ConfigFile {
-    seeds: Option<Strings>,
-    key: Option<Strings>,
+    seeds: Option<StringOrList>,
+    key: Option<StringOrList>,
     #[serde(default)]
     insecure: bool,
     address: Option<IpAddr>,
@@ -73,12 +73,12 @@ struct ConfigFile {
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "a string in quotes, or a list of them")]
-enum Strings {
+enum StringOrList {
     Single(String),
     List(Vec<String>),
 }
 
-impl Strings {
+impl StringOrList {
     /// Returns the values of a setting. One string may hold several values, separated by commas, semicolons or spaces.
     fn split(setting: Option<Self>) -> Vec<String> {
         let strings = match setting {
@@ -107,7 +107,7 @@ impl Config {
         };
         let config = system::text::parse_typed(&text, Self::parse)
             .with_context(|| format!("{} is not valid", path.display()))?;
-        config.mistakes.iter().for_each(|mistake| warn!("{}: {mistake}", path.display()));
+        config.seed_errors.iter().for_each(|error| warn!("{}: {error}", path.display()));
 
         let mode = std::fs::metadata(path).map_or(0, |data| data.permissions().mode());
         if mode & 0o077 != 0 && !config.insecure {
@@ -124,7 +124,7 @@ impl Config {
     /// # Errors
     /// If the file is not valid. The error says how to correct it.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let settings: toml::Table = text.parse().map_err(|error| describe(&error, text))?;
+        let settings: toml::Table = text.parse().map_err(|error| describe_toml_error(&error, text))?;
         ensure!(
             !settings.is_empty(),
             "no key: the file has no settings. Delete it, and run `cnm cluster init` on the first host or `cnm cluster \
@@ -133,10 +133,10 @@ impl Config {
         for (name, value) in &settings {
             let name = hide_keys(name);
             ensure!(!value.is_table(), "unknown section [{name}]: write all settings without a section header");
-            check_setting(&name)?;
+            check_setting_name(&name)?;
         }
 
-        let file: ConfigFile = toml::from_str(text).map_err(|error| describe(&error, text))?;
+        let file: ConfigFile = toml::from_str(text).map_err(|error| describe_toml_error(&error, text))?;
         if let Some(metrics) = file.metrics {
             ensure!(
                 metrics.ip().is_loopback(),
@@ -146,32 +146,32 @@ impl Config {
 
         let port = file.port.unwrap_or(AGENT_PORT);
         let mut seeds = Vec::new();
-        let mut mistakes = Vec::new();
-        let listed_seeds = Strings::split(file.seeds);
+        let mut seed_errors = Vec::new();
+        let listed_seeds = StringOrList::split(file.seeds);
         // Detect a join token (`cnm1,…`) that was pasted into `seeds`. A real host may be named `cnm1`, so look for a
         // token only if some seed is invalid.
         let has_invalid_seed = listed_seeds.iter().any(|seed| parse_seed(seed, port).is_err());
         if has_invalid_seed && contains_token(&listed_seeds.join(",")) {
-            mistakes.push(format!("seeds: {MISPLACED_TOKEN}"));
+            seed_errors.push(format!("seeds: {MISPLACED_TOKEN}"));
         }
         for seed in listed_seeds {
             match parse_seed(&seed, port) {
                 Ok(host) => seeds.push(host.to_owned()),
                 Err(reason) => {
                     let seed = hide_keys(&seed);
-                    mistakes.push(format!("seed {seed:?} {reason}"));
+                    seed_errors.push(format!("seed {seed:?} {reason}"));
                     // Keep the malformed seed, so that `cnm overlay` reports that it cannot be resolved.
                     seeds.push(seed);
                 }
             }
         }
 
-        let encoded_keys = Strings::split(file.key);
+        let encoded_keys = StringOrList::split(file.key);
         ensure!(!contains_token(&encoded_keys.join(",")), "key: {MISPLACED_TOKEN}");
         let keys = decode_keys(&encoded_keys, file.insecure)?;
         Ok(Self {
             seeds,
-            mistakes,
+            seed_errors,
             encoded_keys,
             preshared_keys: PresharedKeys::new(&keys),
             keys: if file.insecure { Keys::insecure() } else { Keys::new(&keys) },
@@ -193,7 +193,7 @@ impl fmt::Debug for Config {
 }
 
 /// Describes a TOML error by line and column. The parser's own message quotes the line, which may reveal a secret key.
-fn describe(error: &toml::de::Error, text: &str) -> anyhow::Error {
+fn describe_toml_error(error: &toml::de::Error, text: &str) -> anyhow::Error {
     let reason = hide_keys(error.message());
     let Some((before, after)) = error.span().and_then(|span| text.split_at_checked(span.start)) else {
         return anyhow!(reason);
@@ -219,7 +219,7 @@ fn describe(error: &toml::de::Error, text: &str) -> anyhow::Error {
 }
 
 /// Refuses an unknown setting, and suggests the most similar known setting.
-fn check_setting(name: &str) -> anyhow::Result<()> {
+fn check_setting_name(name: &str) -> anyhow::Result<()> {
     let settings = SETTINGS.map(|(setting, _)| setting);
     if settings.contains(&name) {
         return Ok(());
@@ -241,8 +241,8 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
         return Ok(seed.split('/').next().unwrap_or(seed));
     }
     let host = match seed.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':')) {
-        Some((host, other)) if other.parse() == Ok(port) => host,
-        Some((_, other)) if other.parse::<u16>().is_ok() => {
+        Some((host, seed_port)) if seed_port.parse() == Ok(port) => host,
+        Some((_, seed_port)) if seed_port.parse::<u16>().is_ok() => {
             return Err(format!("has another port than {port}: omit the port, and set the same `port` on all hosts"));
         }
         _ => seed,
@@ -314,12 +314,12 @@ mod tests {
             "['192.0.2.2:4794', '[fd00::3]', 'web', '']",
         ] {
             assert_eq!(seeds(text).seeds, ["192.0.2.2", "fd00::3", "web"], "{text}");
-            assert_eq!(seeds(text).mistakes, Vec::<String>::new());
+            assert_eq!(seeds(text).seed_errors, Vec::<String>::new());
         }
-        for (text, mistake) in
+        for (text, error) in
             [("'web:7946'", "another port"), ("'192.0.2.256'", "neither"), ("'https://web'", "neither")]
         {
-            assert!(seeds(text).mistakes[0].contains(mistake), "{text}");
+            assert!(seeds(text).seed_errors[0].contains(error), "{text}");
         }
     }
 
@@ -371,7 +371,7 @@ mod tests {
         for seeds in ["['cnm1', 'cnm2']", "'cnm1,cnm2'"] {
             let config = Config::parse(&format!("insecure = true\nseeds = {seeds}")).unwrap();
             assert_eq!(config.seeds, ["cnm1", "cnm2"], "{seeds}");
-            assert_eq!(config.mistakes, Vec::<String>::new(), "{seeds}");
+            assert_eq!(config.seed_errors, Vec::<String>::new(), "{seeds}");
         }
     }
 
@@ -419,9 +419,9 @@ mod tests {
         }
 
         let config = Config::parse(&format!("key = '{key}'\nseeds = 'cnm1,4794,192.0.2.1,{key}'")).unwrap();
-        let shown = format!("{config:?} {:?}", config.mistakes);
+        let shown = format!("{config:?} {:?}", config.seed_errors);
         assert!(shown.contains("is neither") && !shown.contains(&key[..8]), "{shown}");
-        assert!(config.mistakes[0].ends_with(MISPLACED_TOKEN));
+        assert!(config.seed_errors[0].ends_with(MISPLACED_TOKEN));
     }
 
     #[test]

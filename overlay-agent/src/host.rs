@@ -22,7 +22,7 @@ pub(crate) fn is_wireguard_address(address: IpAddr) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnAddresses {
     /// The host's underlay address, outside of the WireGuard tunnels, and the agent's UDP port.
-    pub outside: SocketAddr,
+    pub underlay: SocketAddr,
     /// The host's WireGuard address. `None` if the host has no WireGuard.
     pub tunnel: Option<IpAddr>,
     /// Whether the host is behind NAT.
@@ -30,8 +30,8 @@ pub struct OwnAddresses {
 }
 
 impl From<SocketAddr> for OwnAddresses {
-    fn from(outside: SocketAddr) -> Self {
-        Self { outside, tunnel: None, is_behind_nat: false }
+    fn from(underlay: SocketAddr) -> Self {
+        Self { underlay, tunnel: None, is_behind_nat: false }
     }
 }
 
@@ -40,8 +40,8 @@ impl OwnAddresses {
     /// because the underlay address is unreachable.
     pub(crate) fn advertised(&self) -> SocketAddr {
         match self.tunnel {
-            Some(tunnel) if self.is_behind_nat => SocketAddr::new(tunnel, self.outside.port()),
-            _ => SocketAddr::new(self.outside.ip(), self.outside.port()),
+            Some(tunnel) if self.is_behind_nat => SocketAddr::new(tunnel, self.underlay.port()),
+            _ => SocketAddr::new(self.underlay.ip(), self.underlay.port()),
         }
     }
 }

@@ -74,17 +74,17 @@ impl RoundTrips {
     /// Stores the measured round-trip times, ignoring small fluctuations. Returns `true` if a stored time has changed.
     /// The caller must then rewrite the DNS files with [`write_remote`].
     pub(crate) fn update(&mut self, measured: BTreeMap<IpAddr, Duration>) -> bool {
-        let steady = measured.into_iter().map(|(vtep, time)| {
-            let written = self.of(vtep);
+        let smoothed = measured.into_iter().map(|(vtep, time)| {
+            let written = self.to_host(vtep);
             (vtep, if time.abs_diff(written) > JITTER + written / 50 { time } else { written })
         });
-        let steady: BTreeMap<IpAddr, Duration> = steady.filter(|(_, time)| *time > JITTER).collect();
-        let has_changed = self.0 != steady;
-        self.0 = steady;
+        let smoothed: BTreeMap<IpAddr, Duration> = smoothed.filter(|(_, time)| *time > JITTER).collect();
+        let has_changed = self.0 != smoothed;
+        self.0 = smoothed;
         has_changed
     }
 
-    fn of(&self, vtep: IpAddr) -> Duration {
+    fn to_host(&self, vtep: IpAddr) -> Duration {
         self.0.get(&vtep).copied().unwrap_or_default()
     }
 }
@@ -145,7 +145,7 @@ pub(crate) fn write_remote(
 ) -> Result<(), KernelError> {
     for (vni, network) in networks {
         let endpoints = remote.get(vni).into_iter().flat_map(|network| network.endpoints.values());
-        let entries: Vec<RemoteEntry> = endpoints.filter_map(|endpoint| entry(endpoint, round_trips)).collect();
+        let entries: Vec<RemoteEntry> = endpoints.filter_map(|endpoint| dns_entry(endpoint, round_trips)).collect();
         files.set_remote(&network.definition.name, &entries, &keeps)?;
     }
     files.remove_remote_except(&Vec::from_iter(networks.values().map(|network| network.definition.name.as_str())))
@@ -161,8 +161,9 @@ pub(crate) fn change_remote(
 ) -> Result<(), KernelError> {
     for (vni, network) in networks {
         let changed = changes.iter().filter(|((changed_vni, _), _)| changed_vni == vni);
-        let new = changed.clone().filter_map(|((_, mac), _)| entry(remote.get(vni)?.endpoints.get(mac)?, round_trips));
-        let old = changed.filter_map(|(_, endpoint)| entry(endpoint.as_ref()?, round_trips));
+        let new =
+            changed.clone().filter_map(|((_, mac), _)| dns_entry(remote.get(vni)?.endpoints.get(mac)?, round_trips));
+        let old = changed.filter_map(|(_, endpoint)| dns_entry(endpoint.as_ref()?, round_trips));
         let old: Vec<RemoteEntry> = old.collect();
         let new: Vec<RemoteEntry> = new.collect();
         if !(old.is_empty() && new.is_empty()) {
@@ -173,12 +174,12 @@ pub(crate) fn change_remote(
 }
 
 /// Returns the DNS entry of an endpoint on another host, or `None` for a gateway, which has no names.
-fn entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
+fn dns_entry(RemoteEndpoint { vtep, endpoint }: &RemoteEndpoint, round_trips: &RoundTrips) -> Option<RemoteEntry> {
     let (id, names) = endpoint.names.split_first()?;
     let addresses = endpoint.addresses.iter().copied().collect();
     Some(RemoteEntry {
         host: *vtep,
-        round_trip: round_trips.of(*vtep),
+        round_trip: round_trips.to_host(*vtep),
         id: id.clone(),
         addresses,
         names: names.to_vec(),
@@ -193,9 +194,9 @@ mod tests {
     fn jitter_does_not_rewrite_the_names() {
         let (mut round_trips, vtep) = (RoundTrips::default(), IpAddr::from([192, 0, 2, 2]));
         for (measured, written) in [(300, 0), (40_000, 40_000), (41_000, 40_000), (43_000, 43_000), (200, 0)] {
-            let (before, written) = (round_trips.of(vtep), Duration::from_micros(written));
+            let (before, written) = (round_trips.to_host(vtep), Duration::from_micros(written));
             assert_eq!(round_trips.update([(vtep, Duration::from_micros(measured))].into()), before != written);
-            assert_eq!(round_trips.of(vtep), written);
+            assert_eq!(round_trips.to_host(vtep), written);
         }
     }
 }

@@ -144,8 +144,9 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let signals = Signals::listen().context("handle signals")?;
     if arguments.check {
         let config = Config::read(&arguments.config)?;
-        // `Config::read` fails for every invalid setting except malformed seeds, which it logs and lists in `mistakes`.
-        ensure!(config.mistakes.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
+        // `Config::read` fails for every invalid setting except malformed seeds, which it logs and lists in
+        // `seed_errors`.
+        ensure!(config.seed_errors.is_empty(), "{} is not valid: correct `seeds`", arguments.config.display());
         info!("{} is valid", arguments.config.display());
         return Ok(());
     }

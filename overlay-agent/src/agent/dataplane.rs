@@ -14,6 +14,14 @@ use crate::names::{self, NameFiles, RoundTrips};
 use crate::networks::{EndpointChanges, LocalNetworks};
 use crate::notifications::Received;
 
+/// How much [`Dataplane::update`] reads and writes.
+pub(super) enum UpdateScope<'a> {
+    /// Only what these netlink notifications report. If they concern more than local containers, the update is full.
+    Notified(&'a Received),
+    /// The entries of all local and remote containers.
+    Full,
+}
+
 /// The forwarding tables, the container DNS and the ingress rules of this host.
 pub(super) struct Dataplane {
     pub(super) kernel: OverlayTables,
@@ -43,12 +51,12 @@ impl Dataplane {
         }
     }
 
-    /// Advertises the changes of this host's containers. Also rewrites the entries for remote containers, unless the
-    /// kernel's notifications in `received` concern only local containers.
-    pub(super) async fn update(&mut self, received: Option<&Received>, cluster: &mut Cluster) -> anyhow::Result<()> {
-        let after_local_change = match received {
-            Some(received) => self.kernel.update_local(received, cluster.remote())?,
-            None => None,
+    /// Advertises the changes of this host's containers. Also rewrites the entries for remote containers, if `scope`
+    /// requires it.
+    pub(super) async fn update(&mut self, scope: UpdateScope<'_>, cluster: &mut Cluster) -> anyhow::Result<()> {
+        let after_local_change = match scope {
+            UpdateScope::Notified(received) => self.kernel.update_local(received, cluster.remote())?,
+            UpdateScope::Full => None,
         };
         let mut networks = match after_local_change {
             Some(networks) => networks,
@@ -120,7 +128,7 @@ impl Dataplane {
         cluster.take_changes();
         self.note_complete_hosts(cluster);
         // Tell `kernel` which networks this agent certainly manages, so that it may restore their firewall rules.
-        self.kernel.claimed = cluster.claims().keys().copied().collect();
+        self.kernel.claimed_networks = cluster.claims().keys().copied().collect();
         let Update { networks, problems } = self.kernel.update(cluster.remote())?;
         self.failures = problems.into_iter().collect();
 

@@ -21,26 +21,26 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Opens the WireGuard device. If that is not possible, encrypted networks are refused with the reason. `outside`
-    /// is this host's underlay address with the agent's UDP port.
-    pub(crate) fn open(config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Self {
+    /// Opens the WireGuard device. If that is not possible, encrypted networks are refused with the reason. `underlay`
+    /// is this host's address with the agent's UDP port.
+    pub(crate) fn open(config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Self {
         let tunnels = if config.preshared_keys.is_empty() {
             Err("overlay-agent has no key (`insecure = true`)".into())
         } else {
-            Tunnels::open(id, outside.ip(), config.port).map_err(|error| error.to_string())
+            Tunnels::open(id, underlay.ip(), config.port).map_err(|error| error.to_string())
         };
         if let Err(reason) = &tunnels {
             info!("networks cannot be encrypted: {reason}");
         }
 
         let tunnel: Option<IpAddr> = tunnels.as_ref().ok().map(|_| wireguard_address(id).into());
-        Self { tunnels, addresses: OwnAddresses { outside, tunnel, is_behind_nat }, error: None }
+        Self { tunnels, addresses: OwnAddresses { underlay, tunnel, is_behind_nat }, error: None }
     }
 
     /// Creates the state of a host without WireGuard.
     #[cfg(test)]
-    pub(crate) fn unavailable(outside: SocketAddr) -> Self {
-        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: outside.into(), error: None }
+    pub(crate) fn unavailable(underlay: SocketAddr) -> Self {
+        Self { tunnels: Err("the kernel has no WireGuard".into()), addresses: underlay.into(), error: None }
     }
 
     /// Updates the WireGuard peers, and advertises this host's public key and endpoint.
@@ -60,7 +60,7 @@ impl Encryption {
     }
 
     /// Returns a problem if the network is encrypted, but this host cannot use WireGuard. `host` is this host's name.
-    pub(crate) fn refuse(&self, request: &AdmitRequest, host: &str) -> Option<Problem> {
+    pub(crate) fn find_problem(&self, request: &AdmitRequest, host: &str) -> Option<Problem> {
         if !request.definition.encrypted {
             return None;
         }

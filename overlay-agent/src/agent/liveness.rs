@@ -25,12 +25,12 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The running pings of hosts whose heartbeats are late.
 #[derive(Default)]
 pub(super) struct Liveness {
-    pings: JoinSet<Probe>,
+    pings: JoinSet<PingResult>,
     pinged: BTreeSet<SocketAddr>,
 }
 
 /// The result of a ping.
-pub(super) struct Probe {
+pub(super) struct PingResult {
     pub(super) host: SocketAddr,
     has_answered: bool,
 }
@@ -46,7 +46,7 @@ impl Liveness {
                 // host's WireGuard address, and to its gateway addresses in the overlays.
                 let tunnel = members.wireguard_address_of(member).map(Destination::from);
                 let fallbacks = tunnel.into_iter().chain(paths.gateways_of(host)).collect();
-                let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip(Some(host)));
+                let timeout = ping::extend_timeout(PING_TIMEOUT, paths.longest_round_trip_to(host));
                 let answers = ping::answers(sockets.clone(), host.ip(), fallbacks, timeout);
                 self.pings.spawn(async move {
                     // Without CAP_NET_RAW, no host can be pinged. Then a host without heartbeats counts as down.
@@ -55,21 +55,21 @@ impl Liveness {
                     if has_answered {
                         tokio::time::sleep(PING_INTERVAL).await;
                     }
-                    Probe { host, has_answered }
+                    PingResult { host, has_answered }
                 });
             }
         }
     }
 
     /// Waits until a ping ends. Returns `None` if no ping is running. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Probe> {
-        let probe = self.pings.join_next().await?.ok()?;
-        self.pinged.remove(&probe.host);
-        Some(probe)
+    pub(super) async fn next(&mut self) -> Option<PingResult> {
+        let result = self.pings.join_next().await?.ok()?;
+        self.pinged.remove(&result.host);
+        Some(result)
     }
 }
 
-impl Probe {
+impl PingResult {
     /// Whether the pinged host counts as down: it still sends no heartbeats, and either ignores pings or has no valid
     /// key. If so, logs the reason.
     pub(super) fn finds_host_down(&self, members: &Members) -> bool {

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::dataplane::Dataplane;
 use super::encryption::Encryption;
 use super::own_address;
-use crate::clock::STALE_TIME;
+use crate::clock::RESTART_GRACE_PERIOD;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses};
@@ -32,8 +32,8 @@ pub(super) trait Machine {
     /// Returns this host's new address if it differs from `current`. See [`own_address::find_changed`].
     fn find_changed_address(&self, config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr>;
     fn has_address(&self, address: IpAddr) -> bool;
-    /// Opens the WireGuard device. `outside` is the agent's address in the underlay. See [`Encryption::open`].
-    fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption;
+    /// Opens the WireGuard device. `underlay` is the agent's address in the underlay. See [`Encryption::open`].
+    fn open_encryption(&self, config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption;
     /// Opens the agent's UDP port, and starts the gossip. See [`Cluster::start`].
     async fn start_cluster(
         &self,
@@ -65,11 +65,11 @@ impl Machine for RealMachine {
     }
 
     fn has_address(&self, address: IpAddr) -> bool {
-        own_address::has(address)
+        own_address::is_assigned(address)
     }
 
-    fn open_encryption(&self, config: &Config, id: HostId, outside: SocketAddr, is_behind_nat: bool) -> Encryption {
-        Encryption::open(config, id, outside, is_behind_nat)
+    fn open_encryption(&self, config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Encryption {
+        Encryption::open(config, id, underlay, is_behind_nat)
     }
 
     async fn start_cluster(
@@ -82,7 +82,7 @@ impl Machine for RealMachine {
     }
 
     fn open_dataplane(&self, drained_path: PathBuf) -> Result<Dataplane, KernelError> {
-        let kernel = OverlayTables::open(STALE_TIME)?;
+        let kernel = OverlayTables::open(RESTART_GRACE_PERIOD)?;
         let ingress = Ingress::open(drained_path)?;
         Ok(Dataplane::new(kernel, Box::new(Directory::unlocked()), Box::new(ingress)))
     }

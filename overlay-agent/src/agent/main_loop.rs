@@ -13,9 +13,9 @@ use anyhow::Context;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::dataplane::Dataplane;
+use super::dataplane::{Dataplane, UpdateScope};
 use super::encryption::Encryption;
-use super::liveness::{Liveness, Probe};
+use super::liveness::{Liveness, PingResult};
 use super::process::Process;
 use super::signals::Signal;
 use super::state::StateDirectory;
@@ -82,7 +82,7 @@ pub(super) struct Agent<'a> {
     /// reserve address ranges for this host, so that the first ADD need not wait.
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
-    logged: BTreeSet<Problem>,
+    logged_problems: BTreeSet<Problem>,
 }
 
 impl<'a> Agent<'a> {
@@ -97,7 +97,7 @@ impl<'a> Agent<'a> {
         let encryption = machine.open_encryption(&process.config, saved.id, address, is_behind_nat);
         let cluster = machine.start_cluster(&process.config, encryption.addresses, saved).await?;
         let probe_sockets = machine.probe_sockets();
-        tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().port().port_tests()));
+        tokio::spawn(port_test::serve(probe_sockets.clone(), cluster.members().socket().port_tests()));
         Ok(Self {
             cluster,
             dataplane: machine.open_dataplane(process.drained_path.clone())?,
@@ -109,7 +109,7 @@ impl<'a> Agent<'a> {
             liveness: Liveness::default(),
             paths: Paths::default(),
             last_status_request: None,
-            logged: BTreeSet::new(),
+            logged_problems: BTreeSet::new(),
         })
     }
 
@@ -137,7 +137,7 @@ impl<'a> Agent<'a> {
                 _ = tunnels.tick() => self.on_tunnel_tick(),
                 _ = poll.tick() => self.on_poll_tick().await,
                 _ = port_probes.tick() => if self.dataplane.ingress.probe() { Work::LocalPorts } else { Work::Nothing },
-                Some(probe) = self.liveness.next() => self.on_probe(&probe),
+                Some(result) = self.liveness.next() => self.on_ping_result(&result),
                 true = self.paths.changed() => self.on_path_measured(),
                 request = self.process.server.next() => self.on_request(request).await,
                 Some(Ok((request, results))) = self.process.examinations.join_next() => {
@@ -156,7 +156,7 @@ impl<'a> Agent<'a> {
 
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
-        let address = self.encryption.addresses.outside.ip();
+        let address = self.encryption.addresses.underlay.ip();
         self.process
             .tunnel_addresses
             .update(&mut self.dataplane.kernel, address, |vni| self.state.local_source(vni))?;
@@ -188,12 +188,12 @@ impl<'a> Agent<'a> {
     }
 
     /// If a ping finds a host down, forgets its containers. Keeps open ingress connections, as the host may return.
-    fn on_probe(&mut self, probe: &Probe) -> Work {
-        if !probe.finds_host_down(self.cluster.members()) {
+    fn on_ping_result(&mut self, result: &PingResult) -> Work {
+        if !result.finds_host_down(self.cluster.members()) {
             return Work::Nothing;
         }
-        self.dataplane.keep_connections(probe.host, &self.cluster);
-        self.cluster.forget(probe.host);
+        self.dataplane.keep_connections(result.host, &self.cluster);
+        self.cluster.forget(result.host);
         self.state.save_cluster(&self.cluster);
         Work::Everything
     }
@@ -205,7 +205,7 @@ impl<'a> Agent<'a> {
 
     async fn on_request(&mut self, request: PendingRequest) -> Work {
         let work = if matches!(request.request, Request::Drain { .. }) { Work::LocalPorts } else { Work::Nothing };
-        self.process.note_ingress(&request.request);
+        self.process.remember_ingress_request(&request.request);
         self.respond(request, Instant::now()).await;
         work
     }
@@ -233,26 +233,26 @@ impl<'a> Agent<'a> {
             Work::Nothing => {}
             Work::LocalPorts => self.dataplane.update_ports(&mut self.cluster).await?,
             Work::RemoteEndpoints(changes) => self.dataplane.write_changed(&changes, &self.cluster)?,
-            Work::LocalEndpoints(received) => return self.update(Some(&received)).await,
-            Work::Everything => return self.update(None).await,
+            Work::LocalEndpoints(received) => return self.update(UpdateScope::Notified(&received)).await,
+            Work::Everything => return self.update(UpdateScope::Full).await,
             Work::Exit(exit) => return Ok(Some(exit)),
         }
         Ok(None)
     }
 
-    /// Reads this host's networks, and updates everything that depends on them. `received` has the netlink
-    /// notifications that caused the update; `None` forces a full update.
-    async fn update(&mut self, received: Option<&Received>) -> anyhow::Result<Option<Exit>> {
-        let address = self.encryption.addresses.outside.ip();
+    /// Reads this host's networks, and updates everything that depends on them. Returns `Some` if the main loop must
+    /// end.
+    async fn update(&mut self, scope: UpdateScope<'_>) -> anyhow::Result<Option<Exit>> {
+        let address = self.encryption.addresses.underlay.ip();
         let seeds = self.cluster.members().seed_addresses();
         if let Some(new_address) = self.process.machine.find_changed_address(&self.process.config, address, &seeds) {
             info!("the address of this host has changed from {address} to {new_address}");
             return Ok(Some(Exit::AddressChanged));
         }
 
-        self.dataplane.update(received, &mut self.cluster).await?;
+        self.dataplane.update(scope, &mut self.cluster).await?;
 
-        for vni in self.state.removed_networks() {
+        for vni in self.state.take_removed_networks() {
             if !self.dataplane.local.contains_key(&vni) {
                 self.cluster.release(vni);
             }
@@ -277,7 +277,7 @@ impl<'a> Agent<'a> {
             problems.push(Problem::error(failure, "the agent tries again every ten seconds"));
         }
         if let Some((previous, _)) = self.process.previous_address.filter(|(_, time)| time.elapsed() < ADDRESS_NOTICE) {
-            let address = self.encryption.addresses.outside.ip();
+            let address = self.encryption.addresses.underlay.ip();
             let advice = "the agent uses the new address; replace the old address in `seeds` on all hosts. This notice \
                           disappears after ten minutes";
             let msg = format!("the address of this host has changed from {previous} to {address}");
@@ -289,7 +289,7 @@ impl<'a> Agent<'a> {
     /// Among the networks that configure no underlay, reports each whose VXLAN source address (`vtep`) is not the
     /// agent's address.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
-        let agent_address = self.encryption.addresses.outside.ip();
+        let agent_address = self.encryption.addresses.underlay.ip();
         let mut problems = Vec::new();
         for (&vni, network) in &self.dataplane.local {
             if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
@@ -305,9 +305,9 @@ impl<'a> Agent<'a> {
 
     fn log_problems(&mut self) {
         let problems = BTreeSet::from_iter(self.problems());
-        for problem in problems.difference(&self.logged) {
+        for problem in problems.difference(&self.logged_problems) {
             warn!("{}; {}", problem.msg, problem.details);
         }
-        self.logged = problems;
+        self.logged_problems = problems;
     }
 }

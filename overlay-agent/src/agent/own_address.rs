@@ -10,7 +10,7 @@ use tokio::net::UdpSocket;
 use crate::config::Config;
 
 /// Documentation addresses (RFC 5737 and 3849). A route lookup for them normally finds the default route.
-const OUTSIDE: [IpAddr; 2] =
+const DOCUMENTATION_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 /// How often `find_changed` repeats its route lookup, because a multipath route may pick another uplink each time.
 const MAX_UPLINK_ATTEMPTS: usize = 32;
@@ -55,16 +55,17 @@ pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr
 }
 
 /// Whether `address` is assigned to this host.
-pub(crate) fn has(address: IpAddr) -> bool {
+pub(crate) fn is_assigned(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
 /// Returns the source address of the route to the first routable seed. Falls back to the default route of the seeds'
 /// address family.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
-    let outside =
-        OUTSIDE.into_iter().filter(|to| seeds.is_empty() || seeds.iter().any(|seed| seed.is_ipv4() == to.is_ipv4()));
-    seeds.iter().map(SocketAddr::ip).chain(outside).find_map(|to| {
+    let via_default_route = DOCUMENTATION_ADDRESSES
+        .into_iter()
+        .filter(|to| seeds.is_empty() || seeds.iter().any(|seed| seed.is_ipv4() == to.is_ipv4()));
+    seeds.iter().map(SocketAddr::ip).chain(via_default_route).find_map(|to| {
         let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
         // connect(2) on a UDP socket makes the kernel choose a route and a source address, without sending a packet.

@@ -29,7 +29,7 @@ pub(super) struct Process {
     pub(super) signals: Signals,
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
-    pub(super) waiting: Vec<(PendingRequest, Instant)>,
+    pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
     /// The plugin's latest `Admit` request (from CHECK or STATUS) for each network with the option `ingress`.
     ///
     /// Ingress works only if this host has claimed its containers' address range. If ADD ran before the agent's first
@@ -72,7 +72,7 @@ impl Process {
             config,
             signals,
             server,
-            waiting: Vec::new(),
+            waiting_requests: Vec::new(),
             ingress_requests: BTreeMap::new(),
             examinations: JoinSet::new(),
             names_changed,
@@ -81,7 +81,7 @@ impl Process {
         })
     }
 
-    pub(super) fn note_ingress(&mut self, request: &Request) {
+    pub(super) fn remember_ingress_request(&mut self, request: &Request) {
         if let Request::Admit(request) = request
             && request.ingress
         {

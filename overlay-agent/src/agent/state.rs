@@ -149,7 +149,7 @@ impl StateDirectory {
     }
 
     /// Returns the VNIs of the networks whose claim file `cnm network rm` has deleted, and forgets their saved state.
-    pub(crate) fn removed_networks(&mut self) -> Vec<Vni> {
+    pub(crate) fn take_removed_networks(&mut self) -> Vec<Vni> {
         let removed: Vec<Vni> = self.claims.keys().copied().filter(|vni| self.is_removed(*vni)).collect();
         removed.iter().for_each(|vni| self.delete_claim(*vni));
         removed
@@ -157,8 +157,9 @@ impl StateDirectory {
 
     /// Saves this host's changed claims, and deletes the files of released claims.
     pub(crate) fn save_claims(&mut self, cluster: &Cluster) {
-        let ended: Vec<Vni> = self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
-        ended.into_iter().for_each(|vni| self.delete_claim(vni));
+        let released: Vec<Vni> =
+            self.claims.keys().copied().filter(|vni| !cluster.claims().contains_key(vni)).collect();
+        released.into_iter().for_each(|vni| self.delete_claim(vni));
 
         for (&vni, own) in cluster.claims() {
             if self.claims.get(&vni).is_none_or(|saved| saved.own != *own) {
@@ -207,7 +208,7 @@ impl StateDirectory {
     /// Writes the files that the state directory lacks after a failed write, or after the directory was deleted.
     pub(crate) fn retry(&mut self) {
         // The agent never deletes the file `id`. If it is missing, the whole directory was deleted.
-        if self.is_lost(StateFile::Id) {
+        if self.has_disappeared(StateFile::Id) {
             let claims: Vec<StateFile> = self.claims.keys().map(|vni| StateFile::Claim(*vni)).collect();
             claims
                 .into_iter()
@@ -266,11 +267,11 @@ impl StateDirectory {
     /// Whether `cnm network rm` has deleted a network's claim file. If the file `id` is missing too, the whole
     /// directory was lost, which does not mean that the network was removed.
     fn is_removed(&self, vni: Vni) -> bool {
-        self.is_lost(StateFile::Claim(vni)) && !self.is_lost(StateFile::Id)
+        self.has_disappeared(StateFile::Claim(vni)) && !self.has_disappeared(StateFile::Id)
     }
 
     /// Whether a state file has disappeared from the directory to which it was last written.
-    fn is_lost(&self, file: StateFile) -> bool {
+    fn has_disappeared(&self, file: StateFile) -> bool {
         let directory = match self.unsaved.get(&file) {
             None => &self.path,
             Some(Location::Fallback) => &self.fallback,

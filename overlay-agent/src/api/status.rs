@@ -28,10 +28,10 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
     let mut networks = Vec::new();
     for (&vni, network) in local {
         let mut endpoints: Vec<Endpoint> =
-            network.endpoints.iter().map(|endpoint| listed(own_name, endpoint)).collect();
+            network.endpoints.iter().map(|endpoint| endpoint_status(own_name, endpoint)).collect();
         // `list_hosts` puts `members.others()` first and keeps their order, so `zip` pairs each member with its entry.
         for (member, host) in members.others().zip(&hosts) {
-            endpoints.extend(member.endpoints_in(vni).map(|endpoint| listed(&host.name, endpoint)));
+            endpoints.extend(member.endpoints_in(vni).map(|endpoint| endpoint_status(&host.name, endpoint)));
         }
         networks.push(Network { vni, definition: network.definition.clone(), endpoints });
     }
@@ -50,7 +50,7 @@ pub(crate) fn collect(members: &Members, own_name: &str, local: &LocalNetworks, 
     }
 }
 
-fn listed(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint {
+fn endpoint_status(host: &str, (mac, endpoint): (&Mac, &networks::Endpoint)) -> Endpoint {
     Endpoint { host: host.to_owned(), mac: mac.to_string(), endpoint: endpoint.clone() }
 }
 
@@ -93,11 +93,11 @@ fn list_hosts(members: &Members, local: &LocalNetworks) -> Vec<Host> {
 
 /// Returns whether all, some or none of the networks shared with `host` are encrypted. `None` if no network is shared.
 fn encryption(host: &Member, local: &LocalNetworks) -> Option<Encryption> {
-    let common = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
+    let shared_networks = host.networks.iter().filter(|(vni, _)| local.contains_key(vni));
     // A network is encrypted if its VTEP (the host's address for VXLAN packets) is a WireGuard address.
-    let each = common
+    let per_network = shared_networks
         .map(|(_, network)| if is_wireguard_address(network.vtep) { Encryption::All } else { Encryption::Nothing });
-    each.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
+    per_network.reduce(|so_far, next| if so_far == next { next } else { Encryption::Some })
 }
 
 /// Appends the IP address to each host name that is not unique.

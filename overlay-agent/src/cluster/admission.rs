@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use system::message::short_list;
 
 use super::members::Members;
-use super::problems::{find_covered_host, same_vtep};
+use super::problems::{duplicate_vtep_problem, find_host_inside_subnet};
 use super::records::{KnownHost, Member};
 use super::subnets::claims::{Claims, Exhausted};
 use super::subnets::usage::Usage;
@@ -46,7 +46,7 @@ pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &
     // If the subnet contains another host's underlay address, the subnet's route makes that host unreachable. Refuse
     // only a new network: an existing network already has the route, so refusing would not help.
     if !members.this.networks.contains_key(vni)
-        && let Some(problem) = find_covered_host(*vni, definition, members)
+        && let Some(problem) = find_host_inside_subnet(*vni, definition, members)
     {
         return Err(problem);
     }
@@ -63,23 +63,23 @@ pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &
             return Err(network_problem(*vni, &definition.name, host, &what, "use the same name, or another `vni`"));
         }
         if network.vtep == *local {
-            return Err(same_vtep(*vni, &definition.name, host, *local));
+            return Err(duplicate_vtep_problem(*vni, &definition.name, host, *local));
         }
         // If `host` has its gateway in one of the `unclaimed` subnets, both hosts would assign addresses from it.
         if let Some(subnet) = unclaimed.clone().find(|subnet| network.gateways.iter().any(|ip| subnet.contains(ip))) {
-            return Err(same_subnet(request, host, *subnet));
+            return Err(duplicate_subnet_problem(request, host, *subnet));
         }
     }
     for subnet in configured {
         if let Some(host) = claims.earlier_claimant(*vni, subnet, &members.competition()) {
-            return Err(same_subnet(request, &host.name, subnet));
+            return Err(duplicate_subnet_problem(request, &host.name, subnet));
         }
     }
     Ok(())
 }
 
 /// Returns the problem that this host and another host assign addresses from the same range.
-fn same_subnet(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
+fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
     let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; \
                   otherwise, install the same version of the plugins and of overlay-agent on this host";

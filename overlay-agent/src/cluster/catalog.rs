@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use agent_protocol::OverlayDefinition;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{CLAIM_LIFETIME, unix_time};
+use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
 
 /// The maximum number of removed networks that the catalog remembers. These entries do not expire with time.
@@ -64,15 +64,15 @@ impl Entry {
 
     /// Whether the cluster has removed this network, and `host` must therefore give up its own copy, `network`.
     pub(super) fn removes(&self, network: &OverlayDefinition, host: Option<HostId>) -> bool {
-        let Self { written: Some(Reverse(removed)), removal: Some(removal), .. } = self else { return false };
+        let Self { written: Some(Reverse(removed_at)), removal: Some(removal), .. } = self else { return false };
         // A host in `exempt` has 30 days to undo the removal if it runs a version after 0.3.0.
         // COMPAT(0.3.0): a host with that version (`created` is `None`) cannot undo a removal, so it gets no deadline.
-        let is_in_time = network.created.is_none() || unix_time() < removed + CLAIM_LIFETIME;
+        let is_in_time = network.created.is_none() || unix_time() < removed_at + CLAIM_LIFETIME_SECONDS;
         let created = network.created.unwrap_or_default();
         // A host that created the network just before the removal may be missing from `exempt`, but counts as exempt.
-        let is_concurrent = removed.saturating_sub(created) <= DETECTION_TIME;
+        let is_concurrent = removed_at.saturating_sub(created) <= DETECTION_TIME;
         let is_exempt = is_in_time && (is_concurrent || host.is_some_and(|id| removal.exempt.contains(&id)));
-        network.is_from_command() && created < *removed && !is_exempt
+        network.is_from_command() && created < *removed_at && !is_exempt
     }
 
     pub(super) fn apply(&mut self, edit: Edit) {

@@ -11,31 +11,35 @@ use agent_protocol::{AdmitRequest, Creator, Difference, OverlayDefinition};
 
 use super::catalog::Entry;
 use super::members::Members;
-use super::records::HostCopy;
+use super::records::HostDefinition;
 use crate::problem::{Problem, network_problem};
 
 /// The cluster's definition of one overlay, and the hosts that have the overlay.
 pub(super) struct Decision<'a> {
     /// `None` if the cluster has no overlay with this name.
     pub(super) definition: Option<OverlayDefinition>,
-    pub(super) own: Option<HostCopy<'a>>,
+    /// This host's settings for the overlay. `None` if this host does not have the overlay.
+    pub(super) own: Option<HostDefinition<'a>>,
     /// Each other host's settings for the overlay, even if the host is down. Omits hosts that must remove the overlay.
-    pub(super) others: Vec<HostCopy<'a>>,
+    pub(super) others: Vec<HostDefinition<'a>>,
     /// Whether this host may change the cluster's settings for the overlay. It may if its own settings are compatible
     /// with them, or were compatible when it removed the overlay.
     pub(super) may_replace: bool,
+    /// The overlay's entry in the catalog, or an empty entry if the catalog has none.
     pub(super) entry: Entry,
 }
 
 impl Members {
+    /// Determines the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
-        let is_valid = |copy: &HostCopy<'_>| !entry.removes(&copy.network, copy.id);
+        let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
         let down =
             self.known.iter().filter(|host| self.replicas.get(host.address).is_none_or(|up| up.record.id != host.id));
-        let copies = self.other_machines().map(|host| host.copy(name)).chain(down.map(|host| host.copy(name)));
-        let others: Vec<HostCopy<'_>> = copies.flatten().filter(is_valid).collect();
-        let own = self.this.copy(name);
+        let copies =
+            self.other_machines().map(|host| host.definition_of(name)).chain(down.map(|host| host.definition_of(name)));
+        let others: Vec<HostDefinition<'_>> = copies.flatten().filter(is_valid).collect();
+        let own = self.this.definition_of(name);
 
         let voters = others.iter().chain(own.iter().filter(|copy| is_valid(copy)));
         let definition = entry.authoritative().or_else(|| vote(voters.collect(), &entry)).cloned();
@@ -52,8 +56,8 @@ impl Members {
 ///    `entry.written`, which version 0.3.0 does not save.
 /// 2. The copy with the most votes. Each host that is known to still have the overlay votes for a compatible copy.
 /// 3. A copy that is internal, is encrypted, has a higher version, or is more complete.
-fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
-    copies.sort_by_key(|HostCopy { network, .. }| {
+fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
+    copies.sort_by_key(|HostDefinition { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
         let safety = (network.is_internal() == Some(true), network.encrypted);
         (Reverse((safety, network.version, completeness)), network.subnets.is_empty(), network)
@@ -66,10 +70,11 @@ fn vote<'a>(mut copies: Vec<&'a HostCopy<'_>>, entry: &'a Entry) -> Option<&'a O
         }
     }
 
-    let listed = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
+    let in_catalog = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
     let winner = candidates.into_iter().min_by_key(|(network, votes)| {
-        let is_listed = entry.written.is_some() && listed.is_some_and(|listed| listed.conflict(network).is_none());
-        Reverse((is_listed, *votes))
+        let matches_catalog =
+            entry.written.is_some() && in_catalog.is_some_and(|in_catalog| in_catalog.conflict(network).is_none());
+        Reverse((matches_catalog, *votes))
     });
     winner.map(|(network, _)| network).or(entry.network.as_ref()).or(copies.first().map(|copy| &copy.network))
 }
@@ -84,26 +89,28 @@ impl Decision<'_> {
         let new = self.own.as_ref().map(|copy| copy.network.clone()).unwrap_or_default().with_request(request);
         let Some(difference) = new.conflict(current) else { return Ok(()) };
 
-        let mut holders = self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
-        let opponent = if self.may_replace {
+        let mut agreeing_hosts =
+            self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
+        let blocking_host = if self.may_replace {
             // Another host with the current settings blocks the change in these cases:
             // - The change turns off `internal` or `encrypted`.
             // - That host runs containers (`links`), and the change would break the traffic between the hosts.
             // - That host runs containers, and the request comes from an ADD (`request.claim`).
-            let cuts_off = request.claim || new.link_conflict(current).is_some();
-            holders.find(|copy| new.lacks_protection_of(current) || (cuts_off && copy.links.is_some()))
+            let containers_block_change = request.claim || new.link_conflict(current).is_some();
+            agreeing_hosts
+                .find(|copy| new.lacks_protection_of(current) || (containers_block_change && copy.links.is_some()))
         } else {
-            holders.next()
+            agreeing_hosts.next()
         };
-        if opponent.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
+        if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
             return Ok(());
         }
-        Err(difference_problem(&new, &difference, opponent.map_or(CLUSTER, |copy| copy.host), "this host"))
+        Err(difference_problem(&new, &difference, blocking_host.map_or(CLUSTER, |copy| copy.host), "this host"))
     }
 
     /// Returns a problem if this host still has a network that the cluster has removed.
     fn removal_problem(&self) -> Option<Problem> {
-        let HostCopy { network, host, .. } =
+        let HostDefinition { network, host, .. } =
             self.own.as_ref().filter(|own| self.entry.removes(&own.network, own.id))?;
         let what = "the cluster has removed the network while this host was no member";
         let advice = "stop the network's containers and remove the network on this host; recreate it if needed";
@@ -113,17 +120,17 @@ impl Decision<'_> {
     /// Reports where this host's settings for the overlay differ from other hosts' settings or the cluster's settings.
     pub(super) fn problems(&self) -> Vec<Problem> {
         // podman removes networks without notifying the agent, so count a podman network only while it has containers.
-        let is_certain = |copy: &&HostCopy<'_>| {
+        let certainly_exists = |copy: &&HostDefinition<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
-        let own = self.own.as_ref().filter(is_certain);
+        let own = self.own.as_ref().filter(certainly_exists);
         let Some((own, current)) = own.zip(self.definition.as_ref()) else {
             return Vec::from_iter(self.removal_problem());
         };
-        let others = self.others.iter().filter(is_certain);
+        let others = self.others.iter().filter(certainly_exists);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
         // New hosts get their settings from the cluster's catalog, so report even a harmless difference from it.
-        let from_catalog = self.entry.authoritative().and_then(|listed| own.network.difference(listed));
+        let from_catalog = self.entry.authoritative().and_then(|in_catalog| own.network.difference(in_catalog));
         if problems.is_empty()
             && let Some(difference) = own.network.conflict(current).or(from_catalog)
         {
@@ -138,7 +145,7 @@ impl Decision<'_> {
 const CLUSTER: &str = "the cluster";
 
 /// Returns a problem if two hosts' settings for an overlay differ. `current` has the cluster-wide settings.
-fn compare(own: &HostCopy<'_>, other: &HostCopy<'_>, current: &OverlayDefinition) -> Option<Problem> {
+fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &OverlayDefinition) -> Option<Problem> {
     let here = &own.network;
     let there = &other.network;
     let conflict = here.conflict(there);

@@ -42,8 +42,8 @@ impl Cluster {
     /// the new settings overwrite the catalog's entry. The agent has checked during ADD that this host may do so.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
-            && let Some(listed) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
-            && listed.conflict(network).is_some()
+            && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)
+            && in_catalog.conflict(network).is_some()
         {
             self.edit_catalog(Edit::Replace(network.clone()));
         }
@@ -58,8 +58,8 @@ impl Cluster {
             Some(current) if current.difference(&new).is_none() => {
                 // Equal settings can come from different flags of `network create` (`creator`), which other hosts
                 // inherit. Decide whether the catalog gets the new flags or keeps the current flags.
-                let is_better = may_replace || new.version > current.version || current.creator.is_none();
-                Edit::Join(if is_better || !current.is_from_command() { new } else { current })
+                let prefers_new_flags = may_replace || new.version > current.version || current.creator.is_none();
+                Edit::Join(if prefers_new_flags || !current.is_from_command() { new } else { current })
             }
             Some(_) if may_replace => Edit::Replace(new),
             // Another host has created the network a moment earlier, with other settings.
@@ -99,14 +99,14 @@ impl Cluster {
             };
             let has_valid_copy =
                 own.exists() && own.network.conflict(&current).is_none() && !entry.removes(&own.network, own.id);
-            let is_listed = entry.network.is_some_and(|listed| {
-                listed.conflict(&current).is_none() && (listed.is_from_command() || !current.is_from_command())
+            let is_in_catalog = entry.network.is_some_and(|in_catalog| {
+                in_catalog.conflict(&current).is_none() && (in_catalog.is_from_command() || !current.is_from_command())
             });
             // `written` is `None` if cnm 0.3.0 wrote the entry. The revision is 0 if the writer knew no other host.
             let is_fresh = entry.written.is_some_and(|Reverse(written)| {
                 is_alone || (entry.revision > 0 && unix_time() < written + RENEWAL_INTERVAL)
             });
-            if has_valid_copy && !(is_listed && is_fresh) {
+            if has_valid_copy && !(is_in_catalog && is_fresh) {
                 self.edit_catalog(Edit::Join(current));
             }
         }
@@ -116,9 +116,9 @@ impl Cluster {
         let (Edit::Join(network) | Edit::Replace(network) | Edit::Remove(Removal { network, .. })) = &edit;
         let entry = self.members.catalog.0.entry(network.name.clone()).or_default();
         let known = &self.members.known;
-        // A host that knows no others is new, or was off so long that they all expired (`lost`). It writes revision 0,
+        // A host that knows no others is new, or was off so long that they all expired. It writes revision 0,
         // so that its entry loses against the entry of a cluster that it joins.
-        let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.lost.is_empty());
+        let is_outsider = known.iter().next().is_none() && (entry.revision == 0 || !known.expired_at_start.is_empty());
         entry.apply(edit);
         if is_outsider {
             entry.revision = 0;

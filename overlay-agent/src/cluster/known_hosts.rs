@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::records::{KnownHost, Member};
-use crate::clock::{CLAIM_LIFETIME, unix_time};
+use crate::clock::{CLAIM_LIFETIME_SECONDS, unix_time};
 use crate::host::HostId;
 use crate::upgrade;
 
@@ -18,7 +18,7 @@ use crate::upgrade;
 /// Until then, the gossip library still distributes the host's own record.
 const ABSENT_AFTER: u64 = 5;
 /// How long a host that is down stays in the status, in seconds.
-pub(super) const LISTED: u64 = 24 * 3600;
+pub(super) const RECENTLY_DOWN_SECONDS: u64 = 24 * 3600;
 
 /// How many seconds into the future a removed host's tombstone is dated. The newest record of a host wins, so the
 /// tombstone must be newer than the last heartbeat that any host has recorded, even if their clocks differ.
@@ -35,7 +35,7 @@ pub(crate) struct KnownHosts {
     pub(crate) hosts: BTreeMap<(SocketAddr, Option<HostId>), KnownHost>,
     /// The hosts from the state file, if all of them had expired when the agent started; otherwise empty. They show
     /// that this host is not new, but was off for 30 days.
-    pub(super) lost: Vec<KnownHost>,
+    pub(super) expired_at_start: Vec<KnownHost>,
 }
 
 impl KnownHosts {
@@ -43,7 +43,7 @@ impl KnownHosts {
         let mut known = Self::default();
         saved.iter().for_each(|host| known.insert(host.clone()));
         known.expire();
-        known.lost = if known.hosts.is_empty() { saved.to_vec() } else { Vec::new() };
+        known.expired_at_start = if known.hosts.is_empty() { saved.to_vec() } else { Vec::new() };
         known
     }
 
@@ -77,20 +77,20 @@ impl KnownHosts {
         {
             host.last_heartbeat -= host.last_heartbeat % 3600;
         }
-        if hosts.is_empty() { self.lost.clone() } else { hosts }
+        if hosts.is_empty() { self.expired_at_start.clone() } else { hosts }
     }
 
     /// Forgets the hosts that have sent no heartbeat for 30 days, which frees their host subnets.
     pub(super) fn expire(&mut self) {
         let now = unix_time();
-        self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME);
+        self.hosts.retain(|_, host| now.saturating_sub(host.last_heartbeat) < CLAIM_LIFETIME_SECONDS);
     }
 
     /// Remembers a host that is alive, unless its tombstone still applies. A host that announces that it leaves gets a
     /// tombstone.
     pub(super) fn add_live(&mut self, member: &Member) {
         let Member { address, record, claims, .. } = member;
-        if self.hosts.get(&(*address, record.id)).is_some_and(|host| host.overrides(member)) {
+        if self.hosts.get(&(*address, record.id)).is_some_and(|host| host.still_excludes(member)) {
             return;
         }
         if !self.hosts.contains_key(&(*address, record.id)) {
@@ -141,7 +141,7 @@ impl KnownHosts {
         self.iter().filter(move |host| {
             let heartbeat_age = now.saturating_sub(host.last_heartbeat);
             let has_subnet = !host.claims.is_empty() || !host.vteps.is_empty();
-            heartbeat_age >= ABSENT_AFTER && (has_subnet || heartbeat_age < LISTED)
+            heartbeat_age >= ABSENT_AFTER && (has_subnet || heartbeat_age < RECENTLY_DOWN_SECONDS)
         })
     }
 
@@ -176,14 +176,14 @@ impl KnownHost {
     ///
     /// Other hosts may have claimed the removed host's subnets, and the older claim to a subnet wins. So the removed
     /// host is accepted back only after it has dated its claims later than its removal.
-    pub(super) fn overrides(&self, member: &Member) -> bool {
-        // `times` has the start of each claim, and a tombstone's `last_heartbeat` is the date of the removal.
+    pub(super) fn still_excludes(&self, member: &Member) -> bool {
+        // A tombstone's `last_heartbeat` is the date of the removal.
         // Agents before 0.2.0 do not know about removals, so they are accepted back at once.
-        let mut times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
+        let mut claim_start_times = member.claims.values().flat_map(|claim| claim.subnets.values().flatten());
         self.is_removed
             && self.id == member.record.id
             && !upgrade::is_before_0_2_0(member.record.version.as_deref())
-            && times.any(|since| *since < self.last_heartbeat)
+            && claim_start_times.any(|since| *since < self.last_heartbeat)
     }
 
     /// Whether a host with this address and name replaces this entry, as after an upgrade or a reinstallation.

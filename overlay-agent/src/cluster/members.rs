@@ -23,16 +23,16 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use super::catalog::Catalog;
-use super::gossip::instance::Instance;
+use super::gossip::instance::{Instance, MEMBERSHIP_INSTANCE};
 use super::gossip::replicas::{REPORT_TIMEOUT, Replicas};
 use super::gossip::seeds::Seeds;
-use super::known_hosts::{KnownHosts, LISTED};
+use super::known_hosts::{KnownHosts, RECENTLY_DOWN_SECONDS};
 use super::records::{HostRecord, KnownHost, Member};
 use super::subnets::claims::Competition;
-use crate::clock::{STALE_TIME, unix_time};
+use crate::clock::{RESTART_GRACE_PERIOD, unix_time};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses, wireguard_address};
-use crate::transport::{Datagrams, Port, Statistics};
+use crate::transport::{Datagrams, GossipSocket, Statistics};
 use crate::upgrade;
 
 /// How long hosts have to answer before they count as missing, after the agent has started or a seed was added.
@@ -42,14 +42,14 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONTACTS: usize = 8;
 /// The average seconds between attempts to contact an absent host while other hosts are reachable. These attempts
 /// reconnect the sides of a network partition.
-const REUNION_SECONDS: u32 = 10;
+const RECONNECT_SECONDS: u32 = 10;
 
 /// The members of the cluster: this host, and what it knows about the other hosts.
 pub struct Members {
     pub(super) id: HostId,
-    /// `outside` is this host's underlay address. Behind NAT, the host advertises its WireGuard address instead.
+    /// This host's underlay address and WireGuard address.
     pub(super) addresses: OwnAddresses,
-    pub(super) port: Port,
+    pub(super) socket: GossipSocket,
     pub(super) seeds: Seeds,
     pub(super) gossip: Arc<Instance>,
     /// What this host advertises.
@@ -62,7 +62,8 @@ pub struct Members {
     /// The last definition of each network that was removed on this host. If this definition is compatible with the
     /// cluster's, the host is allowed to create the network again with other settings.
     pub(super) removed_here: BTreeMap<String, OverlayDefinition>,
-    /// This host's settings of each network whose state file `network rm` has deleted, until its request arrives.
+    /// This host's definition of each network whose removal has begun: `cnm network rm` has deleted the claim's state
+    /// file, but its `Request::Forget` has not arrived yet.
     pub(super) being_removed: BTreeMap<String, OverlayDefinition>,
     /// The addresses of the seeds that are known to have belonged to the cluster.
     pub(super) proven_seeds: BTreeSet<SocketAddr>,
@@ -71,7 +72,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Starts the membership gossip (`Instance` number 0) and contacts the seeds. Changes of other hosts notify `wake`.
+    /// Starts the membership gossip and contacts the seeds. Changes of other hosts notify `wake`.
     pub(super) async fn start(
         datagrams: impl Datagrams,
         addresses: OwnAddresses,
@@ -81,9 +82,9 @@ impl Members {
         wake: Arc<Notify>,
     ) -> anyhow::Result<Self> {
         let address = addresses.advertised();
-        let port = Port::start(datagrams, address, config.keys.clone())?;
-        let gossip = Arc::new(Instance::start(&port, 0, address, wake).await?);
-        let seeds = Seeds::contact(config.seeds.clone(), addresses.outside, gossip.clone());
+        let socket = GossipSocket::start(datagrams, address, config.keys.clone())?;
+        let gossip = Arc::new(Instance::start(&socket, MEMBERSHIP_INSTANCE, address, wake).await?);
+        let seeds = Seeds::contact(config.seeds.clone(), addresses.underlay, gossip.clone());
 
         let version = Some(env!("CARGO_PKG_VERSION").to_owned());
         let record =
@@ -92,7 +93,7 @@ impl Members {
         Ok(Self {
             id,
             addresses,
-            port,
+            socket,
             seeds,
             gossip,
             this,
@@ -108,12 +109,12 @@ impl Members {
 
     /// Applies the seeds, the keys and the name of a new configuration. Returns whether the name has changed.
     pub(super) fn reload(&mut self, config: &Config) -> bool {
-        let address = self.addresses.outside;
+        let address = self.addresses.underlay;
         if config.port != address.port() || config.address.is_some_and(|configured| configured != address.ip()) {
             warn!("`address` and `port` are still {address}: run `systemctl restart overlay-agent` to change them");
         }
 
-        self.port.set_keys(config.keys.clone());
+        self.socket.set_keys(config.keys.clone());
         self.seeds.replace(config.seeds.clone());
         let has_changed = self.this.record.name != config.name;
         self.this.record.name.clone_from(&config.name);
@@ -153,8 +154,8 @@ impl Members {
     ///
     /// Gossip soon forgets an absent host. So the live host with the lowest id advertises a list of the hosts that are
     /// absent, or were removed with `cnm cluster rm`.
-    pub(super) fn remember(&mut self) -> bool {
-        let Self { id, this, replicas, known, port, .. } = self;
+    pub(super) fn update_known_hosts(&mut self) -> bool {
+        let Self { id, this, replicas, known, socket, .. } = self;
         let alive: Vec<&Member> = replicas.live_hosts(this).collect();
 
         alive.iter().for_each(|host| known.add_live(host));
@@ -164,7 +165,7 @@ impl Members {
             // Ignore the removal of a host that is alive again, unless it still has claims from before the removal.
             let is_back = |host: &&Member| {
                 let is_same = absent.id == host.record.id || absent.is_replaced_by(host.address, &host.record.name);
-                host.address == absent.address && is_same && !absent.overrides(host)
+                host.address == absent.address && is_same && !absent.still_excludes(host)
             };
             let has_returned = absent.is_removed && alive.iter().any(is_back);
             if !is_own && !has_returned {
@@ -175,8 +176,8 @@ impl Members {
 
         // Send a handshake to each host from which no datagram has arrived directly. Its reply proves that it has a
         // valid cluster key. In a large cluster, two hosts may otherwise not talk directly for minutes.
-        for host in alive.iter().filter(|host| !port.statistics().authenticated.contains(&host.address)) {
-            port.greet(host.address);
+        for host in alive.iter().filter(|host| !socket.statistics().authenticated.contains(&host.address)) {
+            socket.send_handshake(host.address);
         }
 
         let has_lowest_id = alive.iter().filter_map(|host| host.record.id).all(|other_id| other_id > *id);
@@ -211,8 +212,8 @@ impl Members {
     /// changed.
     pub(super) fn merge_catalogs(&mut self) -> bool {
         self.catalog.merge(self.replicas.live_hosts(&self.this).map(|host| &host.catalog));
-        let lower = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
-        let advertised = self.catalog.without(lower.map(|host| &host.catalog));
+        let hosts_with_lower_id = self.replicas.live_hosts(&self.this).filter(|host| host.record.id < Some(self.id));
+        let advertised = self.catalog.without(hosts_with_lower_id.map(|host| &host.catalog));
 
         let has_changed = self.this.catalog != advertised;
         self.this.catalog = advertised;
@@ -242,13 +243,14 @@ impl Members {
     /// once a second.
     pub(super) fn contact_absent_hosts(&self) {
         let is_alone = self.replicas.live_hosts(&self.this).next().is_none();
-        if !is_alone && !rand::random_ratio(1, REUNION_SECONDS) {
+        if !is_alone && !rand::random_ratio(1, RECONNECT_SECONDS) {
             return;
         }
 
-        // Contact a host that has been down for more than a day (`LISTED`) only if no other host is reachable: its
-        // address may belong to an unrelated machine by now.
-        let is_wanted = |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+        // Contact a host that has been down for more than a day (`RECENTLY_DOWN_SECONDS`) only if no other host is
+        // reachable: its address may belong to an unrelated machine by now.
+        let is_wanted =
+            |host: &KnownHost| is_alone || unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
         let absent = self.known.iter().filter(|host| is_wanted(host) && !self.replicas.is_alive(host.address));
         let mut absent: Vec<SocketAddr> = absent.map(|host| host.address).collect();
         absent.shuffle(&mut rand::rng());
@@ -307,7 +309,7 @@ impl Members {
     /// Returns the hosts that are down, if they went down within the last day or still have host subnets.
     pub(crate) fn hosts_down(&self) -> impl Iterator<Item = &KnownHost> {
         self.known.iter().filter(|host| {
-            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
             let is_listed = !self.is_starting() && (is_recent || !host.subnets().is_empty());
             is_listed && !self.others().any(|member| member.address == host.address)
         })
@@ -320,14 +322,14 @@ impl Members {
     /// assumed to do so if their VTEP is unknown. With `None`, the plugin takes an address of the default route's link,
     /// as such hosts do, so that all tunnels use the same underlay.
     pub(crate) fn default_tunnel_address(&self, vni: Vni) -> Option<IpAddr> {
-        let differs = |host: &KnownHost| {
-            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < LISTED;
+        let may_use_other_underlay = |host: &KnownHost| {
+            let is_recent = unix_time().saturating_sub(host.last_heartbeat) < RECENTLY_DOWN_SECONDS;
             match host.vteps.get(&vni) {
                 Some(vtep) => *vtep != host.address.ip(),
                 None => is_recent && upgrade::is_before_0_2_0(host.version.as_deref()),
             }
         };
-        if self.known.iter().any(differs) { None } else { Some(self.addresses.outside.ip()) }
+        if self.known.iter().any(may_use_other_underlay) { None } else { Some(self.addresses.underlay.ip()) }
     }
 
     pub(crate) fn own_subnets(&self) -> BTreeSet<IpNet> {
@@ -336,11 +338,11 @@ impl Members {
 
     /// Returns the UDP address of this host's agent.
     pub(crate) const fn own_address(&self) -> SocketAddr {
-        self.addresses.outside
+        self.addresses.underlay
     }
 
-    pub(crate) const fn port(&self) -> &Port {
-        &self.port
+    pub(crate) const fn socket(&self) -> &GossipSocket {
+        &self.socket
     }
 
     /// Whether a host counts as having a valid cluster key: normally, if an authenticated datagram has arrived from it.
@@ -348,8 +350,9 @@ impl Members {
     /// Shortly after the agent's start, all hosts count, because their datagrams may have gone to the previous agent
     /// process. This exception ends when a key is removed from the configuration.
     pub(crate) fn may_have_key(&self, address: SocketAddr) -> bool {
-        let statistics = self.port.statistics();
-        statistics.authenticated.contains(&address) || (!statistics.has_removed_key && self.gossip.age() < STALE_TIME)
+        let statistics = self.socket.statistics();
+        statistics.authenticated.contains(&address)
+            || (!statistics.has_removed_key && self.gossip.age() < RESTART_GRACE_PERIOD)
     }
 
     /// Returns the addresses of the seeds, in the order of the configuration.
@@ -358,6 +361,6 @@ impl Members {
     }
 
     pub(crate) fn statistics(&self) -> Statistics {
-        self.port.statistics().clone()
+        self.socket.statistics().clone()
     }
 }

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use model::Mac;
 
 use super::decision::difference_problem;
-use super::problems::same_vtep;
+use super::problems::duplicate_vtep_problem;
 use super::records::{EndpointRecord, Endpoints, Member, NetworkRecord};
 use crate::networks::{Endpoint, LocalNetwork, RemoteEndpoint, RemoteNetwork, Vni};
 use crate::problem::{Problem, network_problem};
@@ -28,11 +28,10 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     let mut owners = Owners::default();
 
     owners.add(this, vni);
-    // Each host has its own copy of a network's settings, which `copy` returns.
-    let own_settings = this.copy(name).map(|settings| settings.network).unwrap_or_default();
+    let own_settings = this.definition_of(name).map(|settings| settings.network).unwrap_or_default();
     for host in other_hosts {
         let Some(network) = host.networks.get(&vni) else { continue };
-        let Some(settings) = host.copy(&network.definition.name) else { continue };
+        let Some(settings) = host.definition_of(&network.definition.name) else { continue };
         // A host that is skipped here gets no packets, and the firewall drops the packets that it sends.
         if let Some(difference) = own_settings.conflict(&settings.network) {
             // Report differently named networks with the same VNI. The module `decision` reports the other conflicts.
@@ -42,7 +41,7 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
             continue;
         }
         if network.vtep == local.vtep {
-            problems.push(same_vtep(vni, name, settings.host, local.vtep));
+            problems.push(duplicate_vtep_problem(vni, name, settings.host, local.vtep));
             continue;
         }
         remote.vteps.insert(network.vtep);
@@ -51,13 +50,13 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
     }
 
     // If endpoints share an IP address, only the newest keeps it. If they share a MAC address, only the newest is kept.
-    for advertised @ Advertised { host, mac, record } in &owners.endpoints {
+    for advertised @ AdvertisedEndpoint { host, mac, record } in &owners.endpoints {
         let addresses = record.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
             addresses.filter(|address| owners.addresses[address].is(advertised)).collect();
         let has_mac = owners.macs[mac].is(advertised);
         if !has_mac || addresses != record.endpoint.addresses {
-            problems.push(owners.duplicate_address(vni, name, this, advertised));
+            problems.push(owners.duplicate_address_problem(vni, name, this, advertised));
         }
         if has_mac && host.address != this.address {
             let endpoint = Endpoint { addresses, ..record.endpoint.clone() };
@@ -71,19 +70,19 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
 }
 
 #[derive(Clone, Copy)]
-struct Advertised<'a> {
+struct AdvertisedEndpoint<'a> {
     host: &'a Member,
     mac: Mac,
     record: &'a EndpointRecord,
 }
 
-impl Advertised<'_> {
+impl AdvertisedEndpoint<'_> {
     fn is(&self, endpoint: &Self) -> bool {
         std::ptr::eq(self.record, endpoint.record)
     }
 
     /// Unless a newer endpoint (with a higher sequence number) owns `address`, stores this endpoint as the owner.
-    fn compete<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
+    fn insert_if_newest<K: Eq + Hash>(self, owners: &mut HashMap<K, Self>, address: K) {
         let owner = owners.entry(address).or_insert(self);
         if (self.record.sequence, self.host.address, self.mac) > (owner.record.sequence, owner.host.address, owner.mac)
         {
@@ -95,23 +94,33 @@ impl Advertised<'_> {
 /// Maps each MAC and IP address to its owner: the newest of the endpoints that advertise the address.
 #[derive(Default)]
 struct Owners<'a> {
-    endpoints: Vec<Advertised<'a>>,
-    macs: HashMap<Mac, Advertised<'a>>,
-    addresses: HashMap<IpAddr, Advertised<'a>>,
+    endpoints: Vec<AdvertisedEndpoint<'a>>,
+    macs: HashMap<Mac, AdvertisedEndpoint<'a>>,
+    addresses: HashMap<IpAddr, AdvertisedEndpoint<'a>>,
 }
 
 impl<'a> Owners<'a> {
     fn add(&mut self, host: &'a Member, vni: Vni) {
         for (&mac, record) in host.endpoints.get(&vni).into_iter().flatten() {
-            let advertised = Advertised { host, mac, record };
-            advertised.compete(&mut self.macs, mac);
-            record.endpoint.addresses.iter().for_each(|address| advertised.compete(&mut self.addresses, *address));
+            let advertised = AdvertisedEndpoint { host, mac, record };
+            advertised.insert_if_newest(&mut self.macs, mac);
+            record
+                .endpoint
+                .addresses
+                .iter()
+                .for_each(|address| advertised.insert_if_newest(&mut self.addresses, *address));
             self.endpoints.push(advertised);
         }
     }
 
     /// Returns the problem that the endpoint `loser` has the same MAC or IP address as a newer endpoint.
-    fn duplicate_address(&self, vni: Vni, network: &str, this: &Member, loser: &Advertised<'a>) -> Problem {
+    fn duplicate_address_problem(
+        &self,
+        vni: Vni,
+        network: &str,
+        this: &Member,
+        loser: &AdvertisedEndpoint<'a>,
+    ) -> Problem {
         let endpoint = &loser.record.endpoint;
         let lost_ip = endpoint.addresses.iter().find(|address| !self.addresses[address].is(loser));
         let (address, winner) = match lost_ip {
@@ -121,10 +130,11 @@ impl<'a> Owners<'a> {
 
         // A container's first name is its id. A host's gateway endpoint has no names.
         let id = endpoint.names.first().map_or("the gateway", |id| id.get(..12).unwrap_or(id));
-        let here = place(loser.host, this);
-        let there = place(winner.host, this);
+        let loser_host = host_label(loser.host, this);
+        let winner_host = host_label(winner.host, this);
         let winner_name = winner.record.endpoint.short_name();
-        let what = format!("{address} of {id} on {here} now belongs to an endpoint on {there} ({winner_name})");
+        let what =
+            format!("{address} of {id} on {loser_host} now belongs to an endpoint on {winner_host} ({winner_name})");
 
         // Detect two hosts that have reserved the same address range, and so have the same gateway address. The host
         // that has lost the reservation still uses the address, but its `claims` lack the range.
@@ -137,10 +147,10 @@ impl<'a> Owners<'a> {
                 "both hosts took the same part of the subnet as their host subnet while they could not reach \
                  each other. On {}, stop all containers of the network, and start them again. If the network has \
                  `ingress`, also recreate the network while they are stopped",
-                place(host, this)
+                host_label(host, this)
             ),
             _ => format!(
-                "if the container has moved, delete it on {here}; otherwise give one of the two another address"
+                "if the container has moved, delete it on {loser_host}; otherwise give one of the two another address"
             ),
         };
 
@@ -149,7 +159,7 @@ impl<'a> Owners<'a> {
     }
 }
 
-fn place<'a>(host: &'a Member, this: &Member) -> &'a str {
+fn host_label<'a>(host: &'a Member, this: &Member) -> &'a str {
     if host.address == this.address { "this host" } else { &host.record.name }
 }
 

@@ -80,7 +80,7 @@ pub struct Cluster {
     schedule: Schedule,
     /// The timestamp of the last handled notice that this host was removed from the cluster. Other hosts keep
     /// advertising the notice, and it must be handled only once.
-    own_removal: Option<u64>,
+    handled_removal_time: Option<u64>,
 }
 
 impl Cluster {
@@ -89,7 +89,7 @@ impl Cluster {
     /// # Errors
     /// If the port is in use.
     pub async fn start(config: &Config, addresses: OwnAddresses, state: PersistentState) -> anyhow::Result<Self> {
-        let sockets = Sockets::open(addresses.outside, addresses.tunnel).await?;
+        let sockets = Sockets::open(addresses.underlay, addresses.tunnel).await?;
         info!("{} has the address {}", config.name, addresses.advertised());
         Self::start_on(sockets, addresses, config, state).await
     }
@@ -118,7 +118,7 @@ impl Cluster {
         }
         members.proven_seeds = state.proven_seeds;
         let subscriptions = Subscriptions::new(schedule.wake.clone());
-        Ok(Self { members, subscriptions, claims, view: View::default(), schedule, own_removal: None })
+        Ok(Self { members, subscriptions, claims, view: View::default(), schedule, handled_removal_time: None })
     }
 
     /// Returns what the next agent process needs for its start.
@@ -147,15 +147,15 @@ impl Cluster {
 
     /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // `checked` is the time at which all hosts were last read. It is put back only at the end, so if this future is
+        // `last_full_read` is put back only at the end, so if this future is
         // cancelled midway, the field stays `None`, and the next call reads all hosts immediately.
-        let checked = self.schedule.checked.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
+        let last_full_read = self.schedule.last_full_read.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
         // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
         let reads_all = self.subscriptions.is_joining()
-            || checked.is_none()
+            || last_full_read.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
             || self.view.is_outdated;
-        let checked = match checked {
+        let last_full_read = match last_full_read {
             Some(time) if !reads_all => time,
             _ => Instant::now(),
         };
@@ -163,19 +163,19 @@ impl Cluster {
         if reads_all {
             if self.members.read().await {
                 self.view.is_outdated = true;
-                self.schedule.remembered = None;
+                self.schedule.last_known_hosts_update = None;
             }
             self.schedule.needs_write |= self.members.raise_epoch();
         }
         let scope = if reads_all { ReadScope::AllHosts } else { ReadScope::ChangedHosts };
         self.subscriptions.read(scope, &mut self.members, &mut self.view).await;
 
-        if self.schedule.remembered.is_none_or(|time| time.elapsed() >= REMEMBER_INTERVAL) {
-            self.schedule.remembered = Some(Instant::now());
+        if self.schedule.last_known_hosts_update.is_none_or(|time| time.elapsed() >= REMEMBER_INTERVAL) {
+            self.schedule.last_known_hosts_update = Some(Instant::now());
             self.remember_and_expire();
         }
-        if self.schedule.contacted.elapsed() >= REMEMBER_INTERVAL {
-            self.schedule.contacted = Instant::now();
+        if self.schedule.last_reconnect.elapsed() >= REMEMBER_INTERVAL {
+            self.schedule.last_reconnect = Instant::now();
             self.members.contact_absent_hosts();
         }
         if reads_all {
@@ -201,18 +201,18 @@ impl Cluster {
         if self.view.is_outdated {
             self.view.rebuild(&self.members);
         }
-        self.schedule.checked = Some(checked);
+        self.schedule.last_full_read = Some(last_full_read);
     }
 
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
-        schedule.needs_write |= members.remember();
+        schedule.needs_write |= members.update_known_hosts();
         schedule.needs_write |= members.merge_catalogs();
         members.note_proven_seeds();
         view.is_outdated |= members.forget_previous_addresses(|host| subscriptions.has_all_endpoints_of(host));
 
-        subscriptions.retain(members, |_, network| !network.is_visitor);
+        subscriptions.retain(members, |_, network| !network.is_receive_only);
         if claims.renew(|vni| subscriptions.local().any(|(local, _)| *local == vni), unix_time()) {
             self.advertise_claims();
         }
@@ -263,7 +263,7 @@ impl Cluster {
         // Send a new container address at once. Delay other changes of containers briefly, so that one message carries
         // the names and ports that chained plugins add.
         if self.subscriptions.publish(networks, &mut self.members).await? {
-            self.schedule.hurry();
+            self.schedule.expedite_write();
         } else if has_same_networks {
             self.schedule.wait_for_chained_plugins();
         }
@@ -277,7 +277,7 @@ impl Cluster {
         if let Err(problem) = admission::check_network(request, &self.members, &self.claims) {
             return Admission::Refused(problem);
         }
-        if request.claim && !self.visit(request).await && waited < ADMISSION_TIMEOUT {
+        if request.claim && !self.subscribe_before_add(request).await && waited < ADMISSION_TIMEOUT {
             return Admission::Pending;
         }
         if let Some(admission) = admission::find_address_conflict(request, &self.members, waited) {
@@ -303,12 +303,12 @@ impl Cluster {
     }
 
     /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
-    async fn visit(&mut self, request: &AdmitRequest) -> bool {
+    async fn subscribe_before_add(&mut self, request: &AdmitRequest) -> bool {
         let AdmitRequest { vni, definition, local, .. } = request;
         if !self.subscriptions.networks.contains_key(vni) {
             let definition = definition.clone();
             let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
-            if let Err(error) = self.subscriptions.visit(*vni, network, &self.members).await {
+            if let Err(error) = self.subscriptions.subscribe(*vni, network, &self.members).await {
                 debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
             }
             self.schedule.wake.notify_one();

@@ -19,7 +19,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
 
     for ip in statistics.senders_with(Rejection::WrongKey) {
-        let host = describe(members, ip);
+        let host = describe_host(members, ip);
         let advice =
             "write the same `key` to the configuration on all hosts, then run `systemctl reload overlay-agent`";
         // If this host has found its cluster, and the sender is not a member, the wrong key is only a warning.
@@ -27,7 +27,7 @@ pub(super) fn host_problems(members: &Members) -> Vec<Problem> {
         let severity = if is_stranger { Severity::Warning } else { Severity::Error };
         problems.push(Problem { severity, ..host_problem(&host, format!("{host} uses another key"), advice) });
     }
-    for host in statistics.senders_with(Rejection::OtherVersion).map(|ip| describe(members, ip)) {
+    for host in statistics.senders_with(Rejection::OtherVersion).map(|ip| describe_host(members, ip)) {
         let msg = format!("{host} sends messages of a version that this agent does not know");
         problems.push(host_problem(&host, msg, "install the same version of overlay-agent on all hosts"));
     }
@@ -71,14 +71,17 @@ fn nat_problems(members: &Members, statistics: &Statistics) -> Vec<Problem> {
         // `translated` lists the hosts whose datagrams arrive from another address than they advertise.
         let Some(source) = statistics.translated.get(&host.address).map(|source| source.ip()) else { continue };
         // `public_address` is `Some` if `seeds` lists the host by the address of its NAT gateway.
-        let is_only_seed = host.networks.is_empty() && members.public_address(host).is_some();
+        let is_seed_without_networks = host.networks.is_empty() && members.public_address(host).is_some();
         // NAT is harmless for a host that is reached through WireGuard, and for a seed without networks. It is also
         // harmless if some datagrams do arrive from the host's advertised address (`authenticated`).
-        if is_wireguard_address(host.address.ip()) || statistics.authenticated.contains(&host.address) || is_only_seed {
+        if is_wireguard_address(host.address.ip())
+            || statistics.authenticated.contains(&host.address)
+            || is_seed_without_networks
+        {
             continue;
         }
 
-        let host = describe(members, host.address.ip());
+        let host = describe_host(members, host.address.ip());
         let msg =
             format!("{host} is behind NAT: its messages arrive from {source}, so its containers cannot be reached");
         let advice = "create the network with `-o encrypted` on all hosts, which needs the kernel module `wireguard`; \
@@ -120,20 +123,21 @@ fn seed_problems(members: &Members, seeds: Vec<(String, Option<SocketAddr>)>) ->
 pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (&vni, NetworkRecord { definition, .. }) in &members.this.networks {
-        problems.extend(find_covered_host(vni, definition, members));
+        problems.extend(find_host_inside_subnet(vni, definition, members));
         if members.others().any(|host| host.networks.contains_key(&vni)) {
             continue;
         }
 
         // Only this host has the network. Look for a remote network with the same subnet, because one of the two may be
         // misnamed. If this host has both networks, they share the subnet on purpose.
-        let mut theirs = members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
-        let twin = theirs.find(|(_, (other_vni, other))| {
+        let mut remote_networks =
+            members.others().flat_map(|host| host.networks.iter().map(move |network| (host, network)));
+        let with_same_subnet = remote_networks.find(|(_, (other_vni, other))| {
             !members.this.networks.contains_key(other_vni)
                 && other.definition.name != definition.name
                 && !other.definition.subnets.is_disjoint(&definition.subnets)
         });
-        if let Some((host, (_, other))) = twin {
+        if let Some((host, (_, other))) = with_same_subnet {
             let host = &host.record.name;
             let other = &other.definition.name;
             let what = format!("{host} has the same subnet in the network {other}, and the two are not connected");
@@ -147,7 +151,7 @@ pub(super) fn subnet_problems(members: &Members) -> Vec<Problem> {
 
 /// Returns a problem if a network's subnet contains another host's underlay address. The route to the subnet would make
 /// that host unreachable.
-pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &Members) -> Option<Problem> {
+pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, members: &Members) -> Option<Problem> {
     members.others().find_map(|host| {
         let mut addresses = host.networks.values().map(|network| network.vtep).chain([host.address.ip()]);
         let (address, subnet) = addresses
@@ -159,13 +163,13 @@ pub(super) fn find_covered_host(vni: Vni, definition: &LinkSettings, members: &M
     })
 }
 
-pub(super) fn same_vtep(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
+pub(super) fn duplicate_vtep_problem(vni: Vni, network: &str, host: &str, vtep: IpAddr) -> Problem {
     let advice =
         "give each host an address of its own, or select another one with `local` in the network configuration";
     network_problem(vni, network, host, &format!("{host} has the tunnel address {vtep}, too"), advice)
 }
 
-fn describe(members: &Members, ip: IpAddr) -> String {
+fn describe_host(members: &Members, ip: IpAddr) -> String {
     match members.others().find(|host| host.address.ip() == ip) {
         Some(host) => format!("{} ({ip})", host.record.name),
         None => ip.to_string(),

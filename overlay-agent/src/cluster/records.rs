@@ -112,9 +112,9 @@ pub struct KnownHost {
 
 impl KnownHost {
     /// Returns the host's own copy of the settings of the network `name`, as it was before the host went down.
-    pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
+    pub(super) fn definition_of(&self, name: &str) -> Option<HostDefinition<'_>> {
         let network = self.claims.values().find(|claim| claim.network.name == name)?.network.clone();
-        Some(HostCopy { host: &self.name, id: self.id, is_down: true, network, links: None })
+        Some(HostDefinition { host: &self.name, id: self.id, is_down: true, network, links: None })
     }
 
     /// Returns the host subnets that the host uses, in all networks.
@@ -237,7 +237,7 @@ impl Member {
     }
 
     /// Returns the host's own copy of the settings of the network `name`.
-    pub(super) fn copy(&self, name: &str) -> Option<HostCopy<'_>> {
+    pub(super) fn definition_of(&self, name: &str) -> Option<HostDefinition<'_>> {
         let claimed = self.claims.values().map(|claim| &claim.network).find(|network| network.name == name).cloned();
         let record = self.networks.iter().find(|(_, record)| record.definition.name == name);
         let network = match record {
@@ -252,12 +252,12 @@ impl Member {
             }
         };
         let links = record.map(|(_, record)| &record.definition);
-        Some(HostCopy { host: &self.record.name, id: self.record.id, is_down: false, network, links })
+        Some(HostDefinition { host: &self.record.name, id: self.record.id, is_down: false, network, links })
     }
 }
 
 /// One host's settings for an overlay, which may differ from the other hosts' settings.
-pub(super) struct HostCopy<'a> {
+pub(super) struct HostDefinition<'a> {
     pub(super) host: &'a str,
     pub(super) id: Option<HostId>,
     pub(super) is_down: bool,
@@ -266,7 +266,7 @@ pub(super) struct HostCopy<'a> {
     pub(super) links: Option<&'a LinkSettings>,
 }
 
-impl HostCopy<'_> {
+impl HostDefinition<'_> {
     /// Whether the host certainly still has the overlay: the links exist, or the overlay is from `network create`. A
     /// hand-written configuration file is no proof, because the agent is not told when the file is deleted.
     // In a definition from before cnm 0.3.0, only `creator` shows that the overlay is from `cnm network create`.

@@ -56,7 +56,7 @@ impl Cluster {
         down.iter().filter_map(|host| host.id).for_each(|id| members.catalog.end_exemptions(id));
         down.into_iter().for_each(|host| members.known.remove(host));
         // Recompute the advertised tombstones at the next update, without waiting for the timer.
-        schedule.remembered = None;
+        schedule.last_known_hosts_update = None;
         schedule.request_write();
         Ok((name, subnets))
     }
@@ -77,12 +77,12 @@ impl Cluster {
         // (its tombstone), `last_heartbeat` is the time of the removal plus a margin, so it can be in the future.
         let advertised = self.members.others().flat_map(|host| &host.absent);
         let removals = advertised.filter(|host| host.is_removed && host.id == Some(self.members.id));
-        let Some(removed) = removals.map(|host| host.last_heartbeat).max() else { return };
+        let Some(removed_at) = removals.map(|host| host.last_heartbeat).max() else { return };
 
         // Date this host's subnet reservations after any that other hosts have made since its removal.
-        let is_new_removal = self.own_removal != Some(removed);
-        self.own_removal = Some(removed);
-        if is_new_removal && self.claims.demote(removed.max(unix_time())) {
+        let is_new_removal = self.handled_removal_time != Some(removed_at);
+        self.handled_removal_time = Some(removed_at);
+        if is_new_removal && self.claims.demote(removed_at.max(unix_time())) {
             self.advertise_claims();
         }
     }

@@ -1,9 +1,9 @@
 //! The networks whose endpoints this host receives and advertises.
 //!
 //! An endpoint is the MAC and IP addresses of a container or gateway. Each network has its own gossip instance (a
-//! replicated key-value store), so only the network's hosts receive its endpoints. A host first "visits" a network: it
-//! only receives endpoints, so that the ADD of its first container can avoid the used addresses. The host has "joined"
-//! once the other hosts' endpoints have arrived, and may then advertise its own.
+//! replicated key-value store), so only the network's hosts receive its endpoints. At first, a host only receives
+//! endpoints, so that the ADD of its first container can avoid the used addresses. The host has "joined" once the other
+//! hosts' endpoints have arrived, and may then advertise its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
-const VISIT_TIME: Duration = Duration::from_secs(10);
+const FIRST_CONTAINER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a container may take to appear in the kernel after the agent has admitted its ADD. After that time, the ADD
 /// counts as failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,11 +62,11 @@ pub(super) struct Subscription {
     pub(super) gossip: Instance,
     pub(super) local: LocalNetwork,
     /// Whether this host only receives endpoints, because its first container is about to be connected.
-    pub(super) is_visitor: bool,
+    pub(super) is_receive_only: bool,
     /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
     pub(super) has_joined: bool,
     /// The last time at which no live host's endpoints were missing here.
-    complete: Instant,
+    last_complete: Instant,
     /// The times at which the agent admitted the ADDs whose containers are not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,
 }
@@ -78,7 +78,7 @@ impl Subscriptions {
 
     /// Returns the networks that exist on this host.
     pub(super) fn local(&self) -> impl Iterator<Item = (&Vni, &Subscription)> {
-        self.networks.iter().filter(|(_, network)| !network.is_visitor)
+        self.networks.iter().filter(|(_, network)| !network.is_receive_only)
     }
 
     /// Whether this host is still waiting for the other hosts' endpoints in any network.
@@ -92,19 +92,22 @@ impl Subscriptions {
     }
 
     /// Begins to receive the endpoints of a network.
-    pub(super) async fn visit(&mut self, vni: Vni, local: LocalNetwork, members: &Members) -> anyhow::Result<()> {
-        let gossip = Instance::start(&members.port, vni, members.this.address, self.wake.clone()).await?;
-        let complete = Instant::now();
+    pub(super) async fn subscribe(&mut self, vni: Vni, local: LocalNetwork, members: &Members) -> anyhow::Result<()> {
+        let gossip = Instance::start(&members.socket, vni, members.this.address, self.wake.clone()).await?;
+        let last_complete = Instant::now();
         let admitted = VecDeque::new();
-        self.networks
-            .insert(vni, Subscription { gossip, local, is_visitor: true, has_joined: false, complete, admitted });
+        self.networks.insert(
+            vni,
+            Subscription { gossip, local, is_receive_only: true, has_joined: false, last_complete, admitted },
+        );
         Ok(())
     }
 
     /// Unsubscribes from each network that `keeps` rejects, unless the network's first container is being connected.
     pub(super) fn retain(&mut self, members: &mut Members, keeps: impl Fn(Vni, &Subscription) -> bool) {
         self.networks.retain(|vni, network| {
-            let stays = keeps(*vni, network) || (network.is_visitor && network.gossip.age() < VISIT_TIME);
+            let stays =
+                keeps(*vni, network) || (network.is_receive_only && network.gossip.age() < FIRST_CONTAINER_TIMEOUT);
             if !stays {
                 members.replicas.remove_endpoints(*vni);
             }
@@ -119,7 +122,7 @@ impl Subscriptions {
         let mut has_new_addresses = false;
         for (&vni, local) in networks {
             if !self.networks.contains_key(&vni) {
-                self.visit(vni, local.clone(), members).await?;
+                self.subscribe(vni, local.clone(), members).await?;
             }
             let Some(network) = self.networks.get_mut(&vni) else { continue };
 
@@ -135,7 +138,7 @@ impl Subscriptions {
                 endpoint.addresses.len() > network.local.endpoints.get(mac).map_or(0, |old| old.addresses.len())
             });
             network.local.clone_from(local);
-            network.is_visitor = false;
+            network.is_receive_only = false;
         }
         self.is_published = true;
         Ok(has_new_addresses)
@@ -175,8 +178,8 @@ impl Subscriptions {
                 ReadScope::AllHosts => None,
                 ReadScope::ChangedHosts => Some(&changed_hosts),
             };
-            let progress = network.gossip.read(|states| members.replicas.copy_endpoints(vni, states, only)).await;
-            for (address, changed) in &progress.changed {
+            let copied = network.gossip.read(|states| members.replicas.copy_endpoints(vni, states, only)).await;
+            for (address, changed) in &copied.changed {
                 match members.replicas.get(*address) {
                     Some(host) if *address != members.this.address => {
                         view.apply_remote(vni, host, changed, &network.local)
@@ -187,7 +190,7 @@ impl Subscriptions {
             }
 
             if scope == ReadScope::AllHosts {
-                network.ask_for_endpoints(&progress.missing, members);
+                network.ask_for_endpoints(&copied.missing, members);
             }
         }
     }
@@ -242,16 +245,16 @@ impl Subscription {
     /// own endpoints, when no host is missing or after [`JOIN_TIMEOUT`].
     ///
     /// Just after the agent's start, `missing` may be empty only because no host is known yet. If a first container's
-    /// ADD is waiting (`is_visitor`), this host joins anyway. Otherwise it waits until it knows the hosts.
+    /// ADD is waiting (`is_receive_only`), this host joins anyway. Otherwise it waits until it knows the hosts.
     fn ask_for_endpoints(&mut self, missing: &[SocketAddr], members: &Members) {
         let knows_hosts = members.replicas.has_all_states || members.gossip.age() >= JOIN_TIMEOUT;
         if missing.is_empty() {
-            self.complete = Instant::now();
+            self.last_complete = Instant::now();
         }
-        if !self.has_joined || self.complete.elapsed() >= WRITE_TIMEOUT {
+        if !self.has_joined || self.last_complete.elapsed() >= WRITE_TIMEOUT {
             missing.sample(&mut rand::rng(), MAX_ASKED_HOSTS).for_each(|address| self.gossip.gossip(*address));
         }
-        let has_all = missing.is_empty() && (knows_hosts || self.is_visitor);
+        let has_all = missing.is_empty() && (knows_hosts || self.is_receive_only);
         self.has_joined |= has_all || self.gossip.age() >= JOIN_TIMEOUT;
     }
 }

@@ -1,10 +1,10 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
-//! A host behind NAT cannot be reached at its underlay address (`addresses.outside`), which is private and may not be
+//! A host behind NAT cannot be reached at its underlay address, which is private and may not be
 //! unique. So the host advertises its WireGuard address (`addresses.tunnel`) instead, as soon as
 //! it has an encrypted network and has detected the NAT.
 //!
-//! The agent's gossip socket (`port`) detects NAT in its handshakes with other agents. In `port.statistics()`:
+//! The agent's gossip socket detects NAT in its handshakes with other agents. In `socket.statistics()`:
 //! - `translated` maps a host's advertised address to the different source address of its datagrams.
 //! - `public_addresses` has the addresses that other hosts see instead of this host's address.
 //! - `authenticated` has the source addresses of valid datagrams.
@@ -22,7 +22,7 @@ impl Members {
     /// Whether this host is behind NAT, and has a WireGuard address that it does not advertise yet.
     pub(super) fn has_discovered_nat(&self) -> bool {
         let can_switch = !self.addresses.is_behind_nat && self.addresses.tunnel.is_some();
-        can_switch && !self.port.statistics().public_addresses.is_empty()
+        can_switch && !self.socket.statistics().public_addresses.is_empty()
     }
 
     /// Whether this host's own address is listed in the setting `seeds`.
@@ -32,24 +32,24 @@ impl Members {
 
     /// Whether `address` leads to this host, either directly or as a public address that NAT translates.
     pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
-        let statistics = self.port.statistics();
+        let statistics = self.socket.statistics();
         let reaches_itself = statistics.translated.get(&self.this.address) == Some(&address);
-        address == self.addresses.outside || reaches_itself || statistics.public_addresses.contains(&address.ip())
+        address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
     /// Returns the public address under which a host is listed in `seeds`, if this host reaches it only through NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
-        let source = *self.port.statistics().translated.get(&host.address)?;
+        let source = *self.socket.statistics().translated.get(&host.address)?;
         // Datagrams from the advertised address prove a path without NAT, unless they came through WireGuard.
         let is_direct =
-            self.port.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
+            self.socket.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
     }
 
     /// Whether a reachable host sends from `address`. A host behind NAT counts too, although it advertises another
     /// address.
     pub(super) fn answers_at(&self, address: SocketAddr) -> bool {
-        let statistics = self.port.statistics();
+        let statistics = self.socket.statistics();
         let translated = statistics.translated.iter().filter(|(_, source)| **source == address);
         translated.map(|(advertised, _)| *advertised).chain([address]).any(|address| !self.is_unreachable(address))
     }
@@ -65,11 +65,11 @@ impl Members {
                 continue;
             }
 
-            let has_traffic =
+            let shares_encrypted_network =
                 host.networks.iter().any(|(vni, network)| is_local(*vni) && is_wireguard_address(network.vtep));
             let is_behind_nat = is_wireguard_address(host.address.ip());
             let public_address = self.public_address(host);
-            hosts.insert(id, TunnelHost { id, tunnel, is_behind_nat, public_address, has_traffic });
+            hosts.insert(id, TunnelHost { id, tunnel, is_behind_nat, public_address, shares_encrypted_network });
         }
         hosts.into_values().collect()
     }

@@ -30,7 +30,7 @@ use netfilter::{HeldPort, HostFirewall, IngressPorts};
 use problem::Problem;
 use tokio::time::Instant;
 
-use crate::clock::STALE_TIME;
+use crate::clock::RESTART_GRACE_PERIOD;
 use crate::kernel::OverlayTables;
 use crate::networks::{
     EndpointChanges, IngressNetworks, IngressPort, LocalNetworks, RemoteNetwork, RemoteNetworks, Vni,
@@ -99,19 +99,19 @@ pub(crate) struct Ingress {
     /// kernel report every change of every rule.
     notifications: Option<PortChanges>,
     /// The published ports of this host's containers.
-    held: Vec<HeldPort>,
-    /// The nftables generation ids at which the fields `held` (local containers' ports) and `written` (load-balanced
-    /// ports) last matched the kernel. Every nftables transaction changes the kernel's id. While the id stays the same,
-    /// the agent need not list thousands of ports again.
-    held_generation: Option<u32>,
-    written_generation: Option<u32>,
+    local_ports: Vec<HeldPort>,
+    /// The nftables generation ids at which `local_ports` and `balanced_ports` last matched the kernel. Every nftables
+    /// transaction changes the kernel's id. While the id stays the same, the agent need not list thousands of ports
+    /// again.
+    local_ports_generation: Option<u32>,
+    balanced_ports_generation: Option<u32>,
     /// The TCP health checks of the local containers' ports.
     probes: Probes,
     drained: Drained,
     /// The containers of hosts that have just become unreachable. Their open connections are kept for a while.
     outages: Outages,
     /// The ingress ports and their target containers, as last written to nftables. Empty if they are unknown.
-    written: IngressPorts,
+    balanced_ports: IngressPorts,
     /// Whether all of the routing mesh's nftables entries are known to be deleted, so that the clean-up can be skipped.
     is_cleared: bool,
     problems: Vec<Problem>,
@@ -130,7 +130,7 @@ impl RoutingMesh for Ingress {
 
     async fn changed(&mut self) -> io::Result<()> {
         match &mut self.notifications {
-            Some(notifications) => notifications.next().await.inspect(|()| self.held_generation = None),
+            Some(notifications) => notifications.next().await.inspect(|()| self.local_ports_generation = None),
             None => std::future::pending().await,
         }
     }
@@ -140,7 +140,7 @@ impl RoutingMesh for Ingress {
     }
 
     fn probe(&mut self) -> bool {
-        self.probes.repeat()
+        self.probes.probe_all()
     }
 
     fn drain(
@@ -160,7 +160,7 @@ impl RoutingMesh for Ingress {
             // Read the ports again, because `portmap` may have published them a moment ago.
             let addresses = BTreeSet::from_iter(container_addresses(&link));
             let device = self.link_name(Some(link.master))?;
-            self.read_held_ports()?;
+            self.read_local_ports()?;
             if self.ingress_ports(device.as_deref()).any(|port| addresses.contains(&(link.master, port.target.ip()))) {
                 networks.insert(network.definition.name.clone());
                 links.push(link);
@@ -181,7 +181,7 @@ impl RoutingMesh for Ingress {
             return Ok(());
         }
         self.watch()?;
-        self.read_held_ports()?;
+        self.read_local_ports()?;
 
         for (vni, network) in networks.iter_mut().filter(|(vni, _)| ingress.contains_key(vni)) {
             let device = self.link_name(kernel.bridge(*vni))?;
@@ -232,7 +232,7 @@ impl RoutingMesh for Ingress {
 
         // Shortly after the agent's start, keep the routes to unknown containers: their hosts' gossip may not have
         // arrived yet.
-        let is_starting = self.started.elapsed() < STALE_TIME;
+        let is_starting = self.started.elapsed() < RESTART_GRACE_PERIOD;
         let stale = routes.into_iter().filter(|(target, route)| match addresses.get(target) {
             Some(address) => *address != route.dst.addr(),
             None => !is_starting,
@@ -254,13 +254,13 @@ impl Ingress {
             firewall: HostFirewall::new(linux::is_own_address),
             started: Instant::now(),
             notifications: None,
-            held: Vec::new(),
-            held_generation: None,
-            written_generation: None,
+            local_ports: Vec::new(),
+            local_ports_generation: None,
+            balanced_ports_generation: None,
             probes: Probes::default(),
             drained: Drained::open(drained_path),
             outages: Outages::default(),
-            written: IngressPorts::new(),
+            balanced_ports: IngressPorts::new(),
             is_cleared: false,
             problems: Vec::new(),
         })
@@ -283,18 +283,18 @@ impl Ingress {
         Ok(())
     }
 
-    fn read_held_ports(&mut self) -> Result<(), KernelError> {
+    fn read_local_ports(&mut self) -> Result<(), KernelError> {
         let generation = self.firewall.generation().ok();
-        if generation.is_none() || generation != self.held_generation {
-            self.held = self.firewall.held_ports()?;
-            self.held_generation = generation;
+        if generation.is_none() || generation != self.local_ports_generation {
+            self.local_ports = self.firewall.held_ports()?;
+            self.local_ports_generation = generation;
         }
         Ok(())
     }
 
     /// Returns the ports that the containers on the bridge `device` publish on all hosts.
     fn ingress_ports(&self, device: Option<&str>) -> impl Iterator<Item = &HeldPort> {
-        self.held.iter().filter(move |port| port.ingress && device == Some(&port.device))
+        self.local_ports.iter().filter(move |port| port.ingress && device == Some(&port.device))
     }
 
     /// Returns the networks with `ingress` whose links exist, and whose other hosts are known.
@@ -345,15 +345,15 @@ impl Ingress {
         networks: &[IngressNetwork<'_>],
         addresses: &BTreeMap<ContainerAddress, IpAddr>,
     ) -> Result<(), KernelError> {
-        let (ports, problems) = plan::ports(networks, addresses, &self.held);
+        let (ports, problems) = plan::ports(networks, addresses, &self.local_ports);
         self.firewall.set_ingress_hosts(&plan::hosts(networks))?;
 
         let generation = self.firewall.generation().ok();
-        if ports != self.written || self.written_generation.take() != generation {
-            let previous = std::mem::take(&mut self.written);
+        if ports != self.balanced_ports || self.balanced_ports_generation.take() != generation {
+            let previous = std::mem::take(&mut self.balanced_ports);
             self.firewall.set_ingress_ports(&previous, &ports)?;
         }
-        self.written_generation = generation;
+        self.balanced_ports_generation = generation;
 
         for device in ports.values().map(|port| port.device.as_str()).collect::<BTreeSet<_>>() {
             // Set `route_localnet` like `portmap`, or the kernel drops replies to 127.0.0.1 that arrive at the bridge.
@@ -363,17 +363,17 @@ impl Ingress {
             }
         }
 
-        self.written = ports;
+        self.balanced_ports = ports;
         self.problems = problems;
         self.is_cleared = networks.is_empty();
         Ok(())
     }
 
-    /// Applies changes in the host's namespace. The errno `ignored` counts as success: it means that the change was
+    /// Applies changes in the host's namespace. `ignored_errno` counts as success: it means that the change was
     /// made already.
-    fn apply(&mut self, changes: &[Change], ignored: i32) -> Result<(), KernelError> {
+    fn apply(&mut self, changes: &[Change], ignored_errno: i32) -> Result<(), KernelError> {
         let answers = self.linux.apply(Netns::Host, changes).into_iter();
-        answers.filter(|answer| !matches!(answer, Err(error) if error.errno == ignored)).collect()
+        answers.filter(|answer| !matches!(answer, Err(error) if error.errno == ignored_errno)).collect()
     }
 }
 

@@ -19,15 +19,22 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The subscription to changes of published ports.
 pub(super) struct PortChanges {
     notifications: Notifications,
-    /// While a port range is being changed: when its first and its latest notification arrived.
-    range: Option<(Instant, Instant)>,
+    /// `Some` while a port range is being changed.
+    burst: Option<Burst>,
+}
+
+/// The arrival times of the first and of the latest notification about a port range.
+#[derive(Clone, Copy)]
+struct Burst {
+    first: Instant,
+    latest: Instant,
 }
 
 impl PortChanges {
     pub(super) fn subscribe() -> io::Result<Self> {
         let notifications =
             Notifications::new(subscribe(NETLINK_NETFILTER, &[NFTABLES_GROUP])?, concerns_published_ports);
-        Ok(Self { notifications, range: None })
+        Ok(Self { notifications, burst: None })
     }
 
     /// Waits until published ports have changed. Cancel safe.
@@ -35,19 +42,19 @@ impl PortChanges {
     /// `portmap` publishes a large port range in several nftables transactions. This function waits for a pause in such
     /// a burst, because reporting each transaction would make all hosts rewrite the whole range each time.
     pub(super) async fn next(&mut self) -> io::Result<()> {
-        if self.range.is_none() {
+        if self.burst.is_none() {
             let received = self.notifications.changed().await?;
             if !received.lost && received.datagrams.iter().map(Vec::len).sum::<usize>() < RANGE_BYTES {
                 return Ok(());
             }
-            self.range = Some((Instant::now(), Instant::now()));
+            self.burst = Some(Burst { first: Instant::now(), latest: Instant::now() });
         }
 
-        while let Some((first, last)) = self.range {
-            self.range = match timeout_at(last + RANGE_PAUSE, self.notifications.changed()).await {
+        while let Some(Burst { first, latest }) = self.burst {
+            self.burst = match timeout_at(latest + RANGE_PAUSE, self.notifications.changed()).await {
                 Ok(received) => {
                     received?;
-                    if first.elapsed() < RANGE_TIMEOUT { Some((first, Instant::now())) } else { None }
+                    if first.elapsed() < RANGE_TIMEOUT { Some(Burst { first, latest: Instant::now() }) } else { None }
                 }
                 Err(_) => None,
             };

@@ -47,7 +47,7 @@ impl IngressNetwork<'_> {
     /// containers.
     fn ports(&self, addresses: &BTreeMap<ContainerAddress, IpAddr>) -> BTreeMap<(Protocol, u16), PortTargets> {
         let mut ports: BTreeMap<_, BTreeMap<SocketAddr, Readiness>> = BTreeMap::new();
-        let mut add = |port: &IngressPort, address: IpAddr, readiness| {
+        let mut add_target = |port: &IngressPort, address: IpAddr, readiness| {
             // Skip protocols that only a newer agent knows.
             if let Some(protocol) = Protocol::of_number(port.protocol) {
                 let target = SocketAddr::new(address, port.target.port());
@@ -56,15 +56,17 @@ impl IngressNetwork<'_> {
         };
 
         for endpoint in self.local.endpoints.values() {
-            endpoint.ports.iter().for_each(|port| add(port, port.target.ip(), Readiness::of(endpoint, port)));
+            endpoint.ports.iter().for_each(|port| add_target(port, port.target.ip(), Readiness::of(endpoint, port)));
         }
-        for (network, readiness) in [(self.remote, None), (&self.unreachable, Some(Readiness::Unreachable))] {
-            for RemoteEndpoint { endpoint, .. } in network.endpoints.values() {
-                for port in &endpoint.ports {
-                    let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
-                    add(port, *address, readiness.unwrap_or(Readiness::of(endpoint, port)));
-                }
+        for RemoteEndpoint { endpoint, .. } in self.remote.endpoints.values() {
+            for port in &endpoint.ports {
+                let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
+                add_target(port, *address, Readiness::of(endpoint, port));
             }
+        }
+        for port in self.unreachable.endpoints.values().flat_map(|remote| &remote.endpoint.ports) {
+            let Some(address) = addresses.get(&(self.vni, port.target.ip())) else { continue };
+            add_target(port, *address, Readiness::Unreachable);
         }
         ports.into_iter().map(|(port, containers)| (port, select_targets(&self.device, &containers))).collect()
     }
@@ -84,7 +86,7 @@ impl IngressNetwork<'_> {
 
     /// Returns the local containers' TCP ports that need health checks: the ports that several containers serve. With
     /// only one container, a failed check could not redirect connections anywhere.
-    fn shared_ports(&self) -> BTreeSet<SocketAddr> {
+    fn ports_to_probe(&self) -> BTreeSet<SocketAddr> {
         let is_tcp = |port: &&IngressPort| port.protocol == Protocol::Tcp.number();
         let remote = self.remote.endpoints.values().map(|remote| &remote.endpoint);
         let mut containers: BTreeMap<(u16, bool), usize> = BTreeMap::new();
@@ -154,7 +156,7 @@ fn select_targets(device: &str, containers: &BTreeMap<SocketAddr, Readiness>) ->
 pub(super) fn probe_targets(networks: &[IngressNetwork<'_>]) -> BTreeMap<Gateway, BTreeSet<SocketAddr>> {
     let mut targets: BTreeMap<Gateway, BTreeSet<SocketAddr>> = BTreeMap::new();
     for network in networks {
-        for target in network.shared_ports() {
+        for target in network.ports_to_probe() {
             if let Some(address) = network.local.gateways().find(|gateway| gateway.is_ipv6() == target.is_ipv6()) {
                 let gateway = Gateway { link: network.link, device: network.device.clone(), address };
                 targets.entry(gateway).or_default().insert(target);
@@ -191,11 +193,11 @@ pub(super) fn ports(
         .flat_map(|network| network.ports(addresses).into_iter().map(move |(port, targets)| (network, port, targets)))
         .collect();
     let mut by_port: BTreeMap<(Protocol, u16), Vec<&HeldPort>> = BTreeMap::new();
-    held.iter().for_each(|holder| by_port.entry((holder.protocol, holder.port)).or_default().push(holder));
-    let holders = |port| by_port.get(&port).into_iter().flatten();
+    held.iter().for_each(|mapping| by_port.entry((mapping.protocol, mapping.port)).or_default().push(mapping));
+    let local_mappings = |port| by_port.get(&port).into_iter().flatten();
     // The loop below gives each port to its first candidate. Networks without reachable containers sort last.
     candidates.sort_by_cached_key(|(network, port, targets)| {
-        let is_local = holders(*port).any(|holder| holder.ingress && holder.device == network.device);
+        let is_local = local_mappings(*port).any(|mapping| mapping.ingress && mapping.device == network.device);
         (targets.targets.is_empty(), !is_local, network.vni)
     });
 
@@ -208,7 +210,7 @@ pub(super) fn ports(
         let (protocol, number) = port;
         let taken_by = match owners.get(&port) {
             Some(owner) => format!("the network {owner}, too"),
-            None if holders(port).next().is_some() && holders(port).all(|holder| !holder.ingress) => {
+            None if local_mappings(port).next().is_some() && local_mappings(port).all(|mapping| !mapping.ingress) => {
                 "a container of this host".to_owned()
             }
             None => {
@@ -341,10 +343,10 @@ mod tests {
     #[test]
     fn only_ports_with_several_containers_are_probed() {
         let local = local("web", &["10.1.0.2:80"]);
-        assert_eq!(network(7, &local, &remote(&[])).shared_ports(), BTreeSet::new());
-        assert_eq!(network(7, &local, &remote(&["[fd00::2]:80"])).shared_ports(), BTreeSet::new());
+        assert_eq!(network(7, &local, &remote(&[])).ports_to_probe(), BTreeSet::new());
+        assert_eq!(network(7, &local, &remote(&["[fd00::2]:80"])).ports_to_probe(), BTreeSet::new());
         assert_eq!(
-            network(7, &local, &remote(&["10.1.2.2:81"])).shared_ports(),
+            network(7, &local, &remote(&["10.1.2.2:81"])).ports_to_probe(),
             ["10.1.0.2:80".parse().unwrap()].into()
         );
     }

@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::problem::Problem;
 
 /// A closed port counts as open again after this many unanswered probes, because only an RST shows that it is closed.
-const SILENT_ROUNDS: u8 = 4;
+const MAX_UNANSWERED: u8 = 4;
 /// How many probes are sent before the replies are read. The replies must fit into the socket's buffer.
 const MAX_UNREAD: usize = 64;
 
@@ -38,7 +38,7 @@ pub(super) struct Gateway {
 #[derive(Default)]
 pub(super) struct Probes {
     gateways: BTreeMap<Gateway, Prober>,
-    /// Whether a port has opened or closed since the last call of [`Probes::repeat`].
+    /// Whether a port has opened or closed since the last call of [`Probes::probe_all`].
     has_changed: bool,
 }
 
@@ -76,7 +76,7 @@ impl Probes {
     }
 
     /// Probes all ports. Returns whether any port has opened or closed since the last call.
-    pub(super) fn repeat(&mut self) -> bool {
+    pub(super) fn probe_all(&mut self) -> bool {
         for (gateway, prober) in &mut self.gateways {
             self.has_changed |= prober.probe(gateway, &prober.targets.clone());
         }
@@ -118,7 +118,7 @@ impl Prober {
 
         self.closed.retain(|target, unanswered| {
             *unanswered += u8::from(targets.contains(target));
-            *unanswered <= SILENT_ROUNDS
+            *unanswered <= MAX_UNANSWERED
         });
         for batch in Vec::from_iter(targets).chunks(MAX_UNREAD) {
             for &&target in batch {
@@ -159,7 +159,7 @@ impl SynSocket {
         let source = reservation.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
 
         let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(Protocol::TCP))?;
-        raw.attach_filter(&only_to_port(source))?;
+        raw.attach_filter(&destination_port_filter(source))?;
         raw.bind_device(Some(gateway.device.as_bytes()))?;
         raw.bind(&address.into())?;
         Ok(Self { raw: raw.into(), source, _reservation: reservation })
@@ -185,7 +185,7 @@ impl SynSocket {
 
 /// Returns a socket filter for the segments to one port. Without it, a raw socket receives all TCP packets to its
 /// address.
-fn only_to_port(address: SocketAddr) -> [SockFilter; 5] {
+fn destination_port_filter(address: SocketAddr) -> [SockFilter; 5] {
     const DESTINATION_PORT_OFFSET: u32 = 2;
     // Register X gets the offset of the TCP header: the length of the IPv4 header, or 0 for IPv6.
     let load_offset = if address.is_ipv4() { BPF_LDX | BPF_B | BPF_MSH } else { BPF_LDX | BPF_IMM };

@@ -58,9 +58,11 @@ impl fmt::Display for Change {
             Self::Delete(link, entry) => ("delete", link, entry),
         };
         match entry {
-            Entry::Tunnel { mac, vtep } => write!(f, "{verb} the forwarding entry {mac} dst {vtep} of link {link}"),
-            Entry::Port { mac } => write!(f, "{verb} the forwarding entry {mac} master of link {link}"),
-            Entry::Neighbour { ip, mac } => write!(f, "{verb} the neighbour {ip} lladdr {mac} of link {link}"),
+            Entry::Tunnel { mac, vtep } => {
+                write!(f, "{verb} the forwarding entry for {mac} to the host {vtep} on link {link}")
+            }
+            Entry::Port { mac } => write!(f, "{verb} the bridge's forwarding entry for {mac} to link {link}"),
+            Entry::Neighbour { ip, mac } => write!(f, "{verb} the neighbour {ip} with the MAC {mac} on link {link}"),
         }
     }
 }

@@ -20,7 +20,7 @@ const MAX_BATCH_CHANGES: usize = 128;
 
 /// The hosts from which the firewall accepts the VXLAN packets of a network.
 #[derive(Debug)]
-pub(crate) struct Senders {
+pub(crate) struct AllowedSenders {
     pub(crate) network: String,
     pub(crate) vxlan: Vxlan,
     pub(crate) hosts: Vec<IpAddr>,
@@ -46,7 +46,7 @@ pub(crate) trait HostTables: Debug + Send + Sync {
     /// Returns the nftables generation, which changes with each transaction.
     fn firewall_generation(&mut self) -> Option<u32>;
     /// Replaces the hosts from which the firewall accepts the VXLAN packets of a network.
-    fn set_senders(&mut self, senders: &Senders) -> Result<(), KernelError>;
+    fn set_senders(&mut self, senders: &AllowedSenders) -> Result<(), KernelError>;
 }
 
 /// The real kernel, in the network namespace that was current at [`KernelTables::open`].
@@ -119,7 +119,10 @@ impl HostTables for KernelTables {
         self.firewall.generation().ok()
     }
 
-    fn set_senders(&mut self, Senders { network, vxlan, hosts, uses_agent }: &Senders) -> Result<(), KernelError> {
+    fn set_senders(
+        &mut self,
+        AllowedSenders { network, vxlan, hosts, uses_agent }: &AllowedSenders,
+    ) -> Result<(), KernelError> {
         self.firewall.restore_vxlan_filter(&mut self.linux, network, *vxlan, *uses_agent)?;
         self.firewall.set_vxlan_hosts(network, vxlan.port, vxlan.vni, hosts)
     }

@@ -15,7 +15,7 @@ use crate::notifications::Received;
 /// bridge of each network.
 ///
 /// Returns `false` if a full update is needed, because a notification concerns a container on another host.
-pub(super) fn follow(
+pub(super) fn apply_notifications(
     tables: &mut Tables,
     received: &Received,
     devices: &BTreeMap<Vni, Devices>,
@@ -71,8 +71,7 @@ impl Overlay<'_> {
     /// also overwrite them in a race with ADD, if the container has just moved here.
     pub(super) fn has_all_entries(&self) -> bool {
         let ports: HashSet<u32> = self.static_ports().map(|(_, port)| port.link.index).collect();
-        // `repair_local` only lists the changes that would restore such entries.
-        self.ports.keys().all(|port| ports.contains(port)) && self.repair_local(&self.entries_by_key()).is_empty()
+        self.ports.keys().all(|port| ports.contains(port)) && self.plan_local_repairs(&self.entries_by_key()).is_empty()
     }
 }
 

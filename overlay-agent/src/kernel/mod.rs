@@ -24,7 +24,7 @@ use crate::networks::{EndpointChanges, LocalNetworks, RemoteNetworks, Vni};
 use crate::notifications::Received;
 pub(crate) use entry::{Change, Key};
 use host_tables::KernelTables;
-pub(crate) use host_tables::{HostTables, Senders};
+pub(crate) use host_tables::{AllowedSenders, HostTables};
 #[cfg(test)]
 pub(crate) use notifications::overlay_notifications;
 pub use notifications::watch_overlays;
@@ -38,23 +38,23 @@ pub struct OverlayTables {
     host: Box<dyn HostTables>,
     /// The end of the grace period after the agent's start. Until then, the agent keeps its previous process's entries
     /// for hosts that are not yet in `complete_hosts`.
-    stale_until: Instant,
+    grace_period_end: Instant,
     complete_hosts: BTreeSet<IpAddr>,
     /// The tunnel addresses of each network's other hosts at the last update.
-    hosts: BTreeMap<Vni, BTreeSet<IpAddr>>,
+    remote_vteps: BTreeMap<Vni, BTreeSet<IpAddr>>,
     /// The VXLAN device and the bridge of each network at the last update.
     devices: BTreeMap<Vni, Devices>,
     /// The networks whose entries another control plane writes, such as FRR. `update` learns them from the firewall.
-    foreign: Vec<Vni>,
+    foreign_networks: Vec<Vni>,
     /// The networks that ADD or `network create` has reported to this agent. The agent is certainly their control
     /// plane, so it may restore their VXLAN filter rules after another program has flushed the firewall.
-    pub(crate) claimed: Vec<Vni>,
+    pub(crate) claimed_networks: Vec<Vni>,
     /// The cached FDB and neighbour entries of local containers. `None` if they must be read from the kernel again.
-    local: Option<Vec<ListedEntry>>,
+    local_entries: Option<Vec<ListedEntry>>,
     /// The hosts from which the firewall accepts VXLAN packets in each network, as of the last update.
-    senders: Vec<Senders>,
+    senders: Vec<AllowedSenders>,
     /// The nftables generation id at which the firewall's lists of allowed VXLAN senders were last restored.
-    generation: Option<u32>,
+    firewall_generation: Option<u32>,
 }
 
 /// The result of [`OverlayTables::update`].
@@ -69,28 +69,28 @@ pub struct Update {
 impl OverlayTables {
     /// Opens the netlink sockets in the current network namespace, and upgrades the firewall rules of cnm 0.1.0-beta.
     ///
-    /// Entries that a previous process wrote for a host stay for `stale_time`, or until all endpoints of the host are
+    /// Entries that a previous process wrote for a host stay for `grace_period`, or until all endpoints of the host are
     /// known ([`OverlayTables::add_complete_hosts`]).
     ///
     /// # Errors
     /// If no netlink socket can be opened, or the kernel refuses the upgrade of the rules.
-    pub fn open(stale_time: Duration) -> Result<Self, KernelError> {
-        Ok(Self::new(Box::new(KernelTables::open()?), stale_time))
+    pub fn open(grace_period: Duration) -> Result<Self, KernelError> {
+        Ok(Self::new(Box::new(KernelTables::open()?), grace_period))
     }
 
     /// Like [`OverlayTables::open`], but with the given kernel, which may be simulated.
-    pub(crate) fn new(host: Box<dyn HostTables>, stale_time: Duration) -> Self {
+    pub(crate) fn new(host: Box<dyn HostTables>, grace_period: Duration) -> Self {
         Self {
             host,
-            stale_until: Instant::now() + stale_time,
+            grace_period_end: Instant::now() + grace_period,
             complete_hosts: BTreeSet::new(),
-            hosts: BTreeMap::new(),
+            remote_vteps: BTreeMap::new(),
             devices: BTreeMap::new(),
-            foreign: Vec::new(),
-            claimed: Vec::new(),
-            local: None,
+            foreign_networks: Vec::new(),
+            claimed_networks: Vec::new(),
+            local_entries: None,
             senders: Vec::new(),
-            generation: None,
+            firewall_generation: None,
         }
     }
 
@@ -116,7 +116,7 @@ impl OverlayTables {
     /// Whether the agent is in the grace period after its start, in which it keeps its previous process's entries.
     #[must_use]
     pub fn is_starting(&self) -> bool {
-        Instant::now() < self.stale_until
+        Instant::now() < self.grace_period_end
     }
 
     /// Reads the networks of this host. In the agent's own networks, makes the entries for other hosts match `remote`.
@@ -124,13 +124,16 @@ impl OverlayTables {
     /// In a network of another control plane, like FRR, updates only the firewall. The firewall then accepts VXLAN
     /// packets from the hosts in the VXLAN device's flood list.
     pub fn update(&mut self, remote: &RemoteNetworks) -> Result<Update, KernelError> {
-        self.foreign = self.host.foreign_overlays()?;
+        self.foreign_networks = self.host.foreign_overlays()?;
         let mut tables = self.read_all()?;
 
         let mut changes = Vec::new();
-        for overlay in tables.overlays().into_iter().filter(|overlay| !self.foreign.contains(&overlay.vxlan.vni)) {
+        for overlay in
+            tables.overlays().into_iter().filter(|overlay| !self.foreign_networks.contains(&overlay.vxlan.vni))
+        {
             if let Some(remote) = remote.get(&overlay.vxlan.vni) {
-                let previous_hosts = self.hosts.insert(overlay.vxlan.vni, remote.vteps.clone()).unwrap_or_default();
+                let previous_hosts =
+                    self.remote_vteps.insert(overlay.vxlan.vni, remote.vteps.clone()).unwrap_or_default();
                 changes.extend(overlay.plan_changes(remote, &previous_hosts, |vtep| self.keeps_stale_entries(vtep)));
             }
         }
@@ -141,18 +144,18 @@ impl OverlayTables {
         }
 
         let overlays = tables.overlays();
-        let senders = overlays.iter().map(|overlay| Senders {
+        let senders = overlays.iter().map(|overlay| AllowedSenders {
             network: overlay.name.to_owned(),
             vxlan: overlay.vxlan,
             hosts: overlay.broadcast_hosts(),
-            uses_agent: self.claimed.contains(&overlay.vxlan.vni),
+            uses_agent: self.claimed_networks.contains(&overlay.vxlan.vni),
         });
         self.senders = senders.collect();
         problems.extend(self.write_senders());
 
-        let managed = overlays.iter().filter(|overlay| !self.foreign.contains(&overlay.vxlan.vni));
+        let managed = overlays.iter().filter(|overlay| !self.foreign_networks.contains(&overlay.vxlan.vni));
         self.devices = managed.clone().map(|overlay| (overlay.vxlan.vni, overlay.devices())).collect();
-        self.local = Some(overlays.iter().flat_map(Overlay::entries_of_containers).collect());
+        self.local_entries = Some(overlays.iter().flat_map(Overlay::entries_of_containers).collect());
         Ok(Update { networks: managed.map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect(), problems })
     }
 
@@ -163,18 +166,18 @@ impl OverlayTables {
         received: &Received,
         remote: &RemoteNetworks,
     ) -> Result<Option<LocalNetworks>, KernelError> {
-        let Some(entries) = self.local.take() else { return Ok(None) };
+        let Some(entries) = self.local_entries.take() else { return Ok(None) };
         if received.lost {
             return Ok(None);
         }
 
         let mut tables = self.read_links(entries)?;
-        if !local::follow(&mut tables, received, &self.devices, remote) {
+        if !local::apply_notifications(&mut tables, received, &self.devices, remote) {
             return Ok(None);
         }
 
         let mut managed = tables.overlays();
-        managed.retain(|overlay| !self.foreign.contains(&overlay.vxlan.vni));
+        managed.retain(|overlay| !self.foreign_networks.contains(&overlay.vxlan.vni));
         let devices: BTreeMap<Vni, Devices> =
             managed.iter().map(|overlay| (overlay.vxlan.vni, overlay.devices())).collect();
         if devices != self.devices || !managed.iter().all(Overlay::has_all_entries) {
@@ -182,7 +185,7 @@ impl OverlayTables {
         }
 
         let networks = managed.iter().map(|overlay| (overlay.vxlan.vni, overlay.local_network())).collect();
-        self.local = Some(tables.entries);
+        self.local_entries = Some(tables.entries);
         Ok(Some(networks))
     }
 
@@ -195,11 +198,11 @@ impl OverlayTables {
         if self.senders.is_empty() {
             return Vec::new();
         }
-        let generation = self.host.firewall_generation();
-        if generation == self.generation {
+        let firewall_generation = self.host.firewall_generation();
+        if firewall_generation == self.firewall_generation {
             return Vec::new();
         }
-        self.generation = generation;
+        self.firewall_generation = firewall_generation;
         self.write_senders()
     }
 

@@ -28,7 +28,7 @@ pub(super) struct Devices {
 
 /// The link to a container of this host, with the addresses of the container.
 #[derive(Debug)]
-pub(super) struct Port<'a> {
+pub(super) struct ContainerPort<'a> {
     pub(super) link: &'a Link,
     pub(super) addresses: Vec<IpNet>,
 }
@@ -43,7 +43,7 @@ pub(super) struct Overlay<'a> {
     pub(super) device: &'a Link,
     pub(super) bridge: &'a Link,
     /// The containers of this host, by the index of their link.
-    pub(super) ports: HashMap<u32, Port<'a>>,
+    pub(super) ports: HashMap<u32, ContainerPort<'a>>,
     /// The forwarding and neighbour entries of the bridge and its ports.
     pub(super) entries: Vec<&'a ListedEntry>,
     /// The addresses of the bridge.
@@ -81,8 +81,9 @@ impl Tables {
         // Select the bridge ports in the network's link group. This skips containers that are being deleted, because
         // DEL first moves their link to another group.
         let containers = members.filter(|port| port.group == network_group(name));
-        let ports =
-            containers.map(|link| (link.index, Port { link, addresses: OwnerTag::addresses(&link.alias) })).collect();
+        let ports = containers
+            .map(|link| (link.index, ContainerPort { link, addresses: OwnerTag::addresses(&link.alias) }))
+            .collect();
         let gateways = self.addresses.iter().filter(|(link, _)| *link == bridge.index).map(|(_, net)| *net).collect();
         // cnm creates routing rules only for internal networks.
         let is_internal = self.rules.iter().any(|rule| rule.belongs_to(name));
@@ -123,7 +124,7 @@ impl Overlay<'_> {
     }
 
     /// Returns the MAC address and the bridge port of each local container, from the bridge's static FDB entries.
-    pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &Port<'_>)> {
+    pub(super) fn static_ports(&self) -> impl Iterator<Item = (Mac, &ContainerPort<'_>)> {
         self.entries.iter().filter_map(|listed| match listed.entry {
             Entry::Port { mac } if listed.is_static() && !listed.is_own_address() => {
                 Some((mac, self.ports.get(&listed.link)?))
@@ -137,7 +138,9 @@ impl Overlay<'_> {
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()
-            .map(|(mac, port)| (mac, Endpoint { names: names_of(&port.link.alias), ..Endpoint::default() }))
+            .map(|(mac, port)| {
+                (mac, Endpoint { names: parse_container_names(&port.link.alias), ..Endpoint::default() })
+            })
             .collect();
         for listed in &self.entries {
             if let Entry::Neighbour { ip, mac } = listed.entry
@@ -160,7 +163,7 @@ impl Overlay<'_> {
 
 /// Returns the container id, and the container's name if the runtime has passed one, from an alias made by
 /// [`Owner::alias`].
-fn names_of(alias: &str) -> Vec<String> {
+fn parse_container_names(alias: &str) -> Vec<String> {
     let values =
         ["id: ", "name: "].into_iter().filter_map(|key| alias.split(", ").find_map(|field| field.strip_prefix(key)));
     values.map(str::to_owned).collect()

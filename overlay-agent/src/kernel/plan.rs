@@ -26,40 +26,41 @@ impl Overlay<'_> {
     /// Plans the changes that make the kernel's entries for other hosts match `remote`.
     ///
     /// `previous_hosts` are the hosts that were in the network at the last call. After a restart of the agent, `remote`
-    /// is incomplete at first. So a host's entries are not deleted while `keeps` returns true for its tunnel address.
+    /// is incomplete at first. So a host's entries are not deleted while `keeps_stale_entries` returns true for its
+    /// tunnel address.
     pub(super) fn plan_changes(
         &self,
         remote: &RemoteNetwork,
         previous_hosts: &BTreeSet<IpAddr>,
-        keeps: impl Fn(IpAddr) -> bool,
+        keeps_stale_entries: impl Fn(IpAddr) -> bool,
     ) -> Vec<Change> {
         let existing = self.entries_by_key();
-        let required = self.required_entries(remote);
-        let mut changes = self.repair_local(&existing);
+        let wanted_entries = self.entries_for_remote(remote);
+        let mut changes = self.plan_local_repairs(&existing);
 
-        let missing = required.iter().filter(|(link, entry)| is_missing(*link, *entry, &existing));
+        let missing = wanted_entries.iter().filter(|(link, entry)| needs_write(*link, *entry, &existing));
         changes.extend(missing.map(|(link, entry)| Change::SetRemote(*link, *entry)));
 
-        let required_keys: HashSet<Key> = required.iter().map(|(_, entry)| Key::from(*entry)).collect();
+        let wanted_keys: HashSet<Key> = wanted_entries.iter().map(|(_, entry)| Key::from(*entry)).collect();
         let stale = self.entries.iter().filter(|listed| {
             self.is_remote(listed, previous_hosts)
-                && !required_keys.contains(&listed.entry.into())
-                && !host_of(listed.entry, &existing).is_some_and(&keeps)
+                && !wanted_keys.contains(&listed.entry.into())
+                && !vtep_of(listed.entry, &existing).is_some_and(&keeps_stale_entries)
         });
         changes.extend(stale.map(|listed| Change::Delete(listed.link, listed.entry)));
         changes
     }
 
-    fn required_entries(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
+    fn entries_for_remote(&self, remote: &RemoteNetwork) -> Vec<(u32, Entry)> {
         let devices = self.devices();
-        let mut required: Vec<(u32, Entry)> =
+        let mut wanted_entries: Vec<(u32, Entry)> =
             remote.vteps.iter().map(|vtep| (devices.vxlan, Entry::Tunnel { mac: BROADCAST, vtep: *vtep })).collect();
         // Skip local MAC addresses: the container has moved here, and its old host may not know that yet.
         let local = self.local_macs();
         for (mac, endpoint) in remote.endpoints.iter().filter(|(mac, _)| !local.contains(mac)) {
-            required.extend(endpoint_entries(devices, *mac, endpoint));
+            wanted_entries.extend(endpoint_entries(devices, *mac, endpoint));
         }
-        required
+        wanted_entries
     }
 
     fn local_macs(&self) -> HashSet<Mac> {
@@ -89,7 +90,7 @@ impl Overlay<'_> {
     ///
     /// The mistake happens if a container moves to this host, and ADD creates its entries just after the agent has read
     /// the kernel's tables. The agent then deletes or replaces these entries as if the container were still remote.
-    pub(super) fn repair_local(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
+    pub(super) fn plan_local_repairs(&self, existing: &EntriesByKey<'_>) -> Vec<Change> {
         let mut changes = Vec::new();
         // Restore the neighbour entries of local containers, which `static_ports` finds by their static FDB entries.
         for (mac, port) in self.static_ports() {
@@ -131,7 +132,7 @@ pub(super) fn endpoint_entries(
 
 /// Whether an entry for another host must be created or replaced. Static entries of other programs and administrators
 /// stay.
-fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
+fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
     let is_used = match current.entry {
@@ -144,9 +145,9 @@ fn is_missing(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
 }
 
 /// Returns the tunnel address of the host to which an entry belongs.
-fn host_of(entry: Entry, existing: &EntriesByKey<'_>) -> Option<IpAddr> {
+fn vtep_of(entry: Entry, existing: &EntriesByKey<'_>) -> Option<IpAddr> {
     match entry {
         Entry::Tunnel { vtep, .. } => Some(vtep),
-        Entry::Port { mac } | Entry::Neighbour { mac, .. } => host_of(existing.get(&Key::Tunnel(mac))?.entry, existing),
+        Entry::Port { mac } | Entry::Neighbour { mac, .. } => vtep_of(existing.get(&Key::Tunnel(mac))?.entry, existing),
     }
 }

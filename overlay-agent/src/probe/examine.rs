@@ -9,14 +9,14 @@ use agent_protocol::VXLAN_PORT;
 use agent_protocol::status::{Status, TestedPort};
 use tokio::task::JoinSet;
 
-use super::fault::{Fault, packet_size};
-use super::ping::Pinger;
+use super::fault::{Fault, needed_path_mtu};
+use super::ping::{self, Pinger};
 use super::port_test::{self, PortTarget};
 use super::sockets::ProbeSockets;
 use crate::cluster::Members;
 use crate::networks::{LinkSettings, LocalNetworks, Vni};
 use crate::problem::Problem;
-use crate::transport::Port;
+use crate::transport::GossipSocket;
 use crate::upgrade;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -27,7 +27,7 @@ type Targets = BTreeMap<PortTarget, Vec<(Vni, LinkSettings)>>;
 /// The hosts and ports to probe for one status request.
 pub(crate) struct Plan {
     /// This agent's gossip socket, through which it asks the other agents to answer a test of their VXLAN ports.
-    gossip: Port,
+    gossip: GossipSocket,
     hosts: Vec<IpAddr>,
     targets: Targets,
 }
@@ -44,7 +44,11 @@ impl Plan {
     /// Plans a ping of each host.
     pub(crate) fn new(members: &Members) -> Self {
         let hosts = members.others().map(|host| host.address).chain(members.hosts_down().map(|host| host.address));
-        Self { gossip: members.port().clone(), hosts: hosts.map(|agent| agent.ip()).collect(), targets: Targets::new() }
+        Self {
+            gossip: members.socket().clone(),
+            hosts: hosts.map(|agent| agent.ip()).collect(),
+            targets: Targets::new(),
+        }
     }
 
     /// Adds a test of the VXLAN ports of each host whose agent is reachable and has version 0.2.0 or later.
@@ -73,9 +77,9 @@ impl Plan {
         let Self { gossip, hosts, targets } = self;
         let mut pings = JoinSet::new();
         for host in hosts {
-            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW. Size 0 is the smallest ping.
+            // Skip the ping if its raw socket cannot be opened, which needs CAP_NET_RAW.
             if let Ok(mut pinger) = Pinger::open(&*sockets, host.into(), PING_TIMEOUT) {
-                pings.spawn(async move { Some((host, pinger.echo(0).await?)) });
+                pings.spawn(async move { Some((host, pinger.echo(ping::SMALLEST_SIZE).await?)) });
             }
         }
 
@@ -118,6 +122,6 @@ fn find_fault(network: &LinkSettings, tested: &TestedPort) -> Option<Fault> {
     if !tested.open {
         return Some(Fault::VxlanIsDropped);
     }
-    let size = packet_size(network, tested.address.ip()).min(port_test::MAX_MTU.into());
+    let size = needed_path_mtu(network, tested.address.ip()).min(port_test::MAX_MTU.into());
     tested.path_mtu.map(|mtu| mtu as usize).filter(|mtu| *mtu < size).map(Fault::Mtu)
 }

@@ -19,7 +19,7 @@ pub(super) enum Fault {
 
 /// Returns the path MTU that an overlay needs between the hosts: the containers' MTU plus the VXLAN overhead. The
 /// overhead depends on whether the tunnel address `vtep` is IPv4 or IPv6.
-pub(super) fn packet_size(network: &LinkSettings, vtep: IpAddr) -> usize {
+pub(super) fn needed_path_mtu(network: &LinkSettings, vtep: IpAddr) -> usize {
     (network.mtu + Vxlan::overhead(vtep)) as usize
 }
 
@@ -31,18 +31,18 @@ impl Fault {
                 let what = format!(
                     "{host} does not answer pings at its tunnel address {vtep}, so its containers may be unreachable"
                 );
-                let next = if network.encrypted {
+                let further_advice = if network.encrypted {
                     "If a firewall drops pings, accept ICMPv6 echo requests"
                 } else {
                     "If that fails, run `cnm overlay` on that host: it may have another address, or be behind NAT"
                 };
-                (what, format!("{}. {next}", open_ports(network)))
+                (what, format!("{}. {further_advice}", firewall_advice(network)))
             }
             Self::VxlanIsDropped => {
-                (format!("VXLAN packets do not pass between this host and {host} ({vtep})"), open_ports(network))
+                (format!("VXLAN packets do not pass between this host and {host} ({vtep})"), firewall_advice(network))
             }
             Self::Mtu(mtu) => {
-                let size = packet_size(network, vtep);
+                let size = needed_path_mtu(network, vtep);
                 let what = format!("packets to {host} are limited to {mtu} bytes, but the network sends up to {size}");
                 let advice = format!(
                     "increase the MTU of the interfaces and routers between the hosts to {size}, or set `mtu` to {} in \
@@ -57,7 +57,7 @@ impl Fault {
 }
 
 /// Returns the advice to open the ports that the packets of a network need.
-fn open_ports(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
+fn firewall_advice(&LinkSettings { port, encrypted, .. }: &LinkSettings) -> String {
     if encrypted {
         format!(
             "open the UDP port of WireGuard (4795, or overlay-agent's `port` plus 1) in the firewalls of both \

@@ -18,7 +18,7 @@ use model::Vxlan;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::fault::{Fault, packet_size};
+use super::fault::{Fault, needed_path_mtu};
 use super::ping::{self, Pinger};
 use super::sockets::{Destination, ProbeSockets};
 use crate::cluster::{Cluster, Members};
@@ -53,13 +53,14 @@ struct Path {
     /// The other host's tunnel address, at which it receives VXLAN packets.
     vtep: IpAddr,
     /// The path MTU that the overlay needs, in bytes: the containers' MTU plus the VXLAN overhead.
-    size: usize,
+    needed_mtu: usize,
     /// The other host's address in the overlay. `None` if the hosts cannot ping each other there.
     gateway: Option<Destination>,
 }
 
+/// What a measurement of a path includes.
 #[derive(Clone, Copy)]
-enum Extent {
+enum Scope {
     RoundTrip,
     RoundTripAndMtu,
 }
@@ -83,8 +84,8 @@ struct PathState {
     /// Whether the previous measurement had the same fault.
     is_repeated: bool,
     round_trips: VecDeque<Duration>,
-    /// The times of the next ping (`due`) and of the next MTU measurement (`mtu_due`). `None` means at once.
-    due: Option<Instant>,
+    /// The times of the next ping and of the next MTU measurement. `None` means at once.
+    ping_due: Option<Instant>,
     mtu_due: Option<Instant>,
 }
 
@@ -117,8 +118,8 @@ impl Paths {
                 let gateway = gateway.zip(kernel.bridge(vni));
                 let gateway = gateway.map(|(address, bridge)| Destination { address, bridge: Some(bridge) });
 
-                let size = packet_size(&network.definition, record.vtep);
-                let path = Path { agent: host.address, vni, vtep: record.vtep, size, gateway };
+                let needed_mtu = needed_path_mtu(&network.definition, record.vtep);
+                let path = Path { agent: host.address, vni, vtep: record.vtep, needed_mtu, gateway };
                 let state = previous.remove(&path).unwrap_or_default();
                 let is_alive = members.is_alive(host);
                 self.paths.insert(path, PathState { host: host.record.name.clone(), is_alive, ..state });
@@ -128,12 +129,12 @@ impl Paths {
 
     pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
         let now = Some(Instant::now());
-        for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.due <= now) {
+        for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.ping_due <= now) {
             if self.started.len() < MAX_RUNNING && self.started.insert(path) {
                 let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
                 let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-                let extent = if state.mtu_due <= now { Extent::RoundTripAndMtu } else { Extent::RoundTrip };
-                let measurement = measure(sockets.clone(), path, timeout, extent);
+                let scope = if state.mtu_due <= now { Scope::RoundTripAndMtu } else { Scope::RoundTrip };
+                let measurement = measure(sockets.clone(), path, timeout, scope);
                 // The measurement fails without CAP_NET_RAW. Use an empty result then, which reports no fault.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });
             }
@@ -170,11 +171,15 @@ impl Paths {
         self.paths.keys().filter(move |path| path.agent == agent).filter_map(|path| path.gateway)
     }
 
-    /// Returns the longest recent round-trip time to the host of `agent`, or to any host if that is `None`. Zero if no
-    /// time is known.
-    pub(crate) fn longest_round_trip(&self, agent: Option<SocketAddr>) -> Duration {
-        let selected = self.paths.iter().filter(|(path, _)| agent.is_none_or(|agent| path.agent == agent));
-        selected.flat_map(|(_, state)| &state.round_trips).copied().max().unwrap_or_default()
+    /// Returns the longest recent round-trip time to any host. Zero if no time is known.
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        self.paths.values().flat_map(|state| &state.round_trips).copied().max().unwrap_or_default()
+    }
+
+    /// Returns the longest recent round-trip time to the host whose agent is at `agent`. Zero if no time is known.
+    pub(crate) fn longest_round_trip_to(&self, agent: SocketAddr) -> Duration {
+        let paths = self.paths.iter().filter(|(path, _)| path.agent == agent);
+        paths.flat_map(|(_, state)| &state.round_trips).copied().max().unwrap_or_default()
     }
 
     /// Returns the shortest recent round-trip time to each tunnel address.
@@ -194,7 +199,7 @@ impl PathState {
     fn add(&mut self, Measurement { fault, round_trip, has_mtu }: Measurement) {
         let now = Instant::now();
         let has_failed = matches!(fault, Some(Fault::Unreachable | Fault::VxlanIsDropped));
-        self.due = Some(now + if has_failed { FAILURE_INTERVAL } else { rand::random_range(INTERVAL) });
+        self.ping_due = Some(now + if has_failed { FAILURE_INTERVAL } else { rand::random_range(INTERVAL) });
         if has_failed {
             self.mtu_due = None;
         } else if has_mtu {
@@ -220,19 +225,19 @@ impl PathState {
     }
 }
 
-/// Measures a path by pings, inside the overlay if possible. `timeout` is per ping; `echo(0)` sends the smallest ping.
+/// Measures a path by pings, inside the overlay if possible. `timeout` is per ping.
 async fn measure(
     sockets: Arc<dyn ProbeSockets>,
     path: Path,
     timeout: Duration,
-    extent: Extent,
+    scope: Scope,
 ) -> io::Result<Measurement> {
     let sockets = &*sockets;
-    let Path { agent, vtep, size, gateway, .. } = path;
+    let Path { agent, vtep, needed_mtu, gateway, .. } = path;
     let mut pinger = Pinger::open(sockets, gateway.unwrap_or(vtep.into()), timeout)?;
-    let Some(mut round_trip) = pinger.echo(0).await else {
+    let Some(mut round_trip) = pinger.echo(ping::SMALLEST_SIZE).await else {
         let fault = match gateway {
-            Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(0).await.is_some() => {
+            Some(_) if Pinger::open(sockets, vtep.into(), timeout)?.echo(ping::SMALLEST_SIZE).await.is_some() => {
                 Some(Fault::VxlanIsDropped)
             }
             // The ping is lost, but heartbeats arrive from the same address. So the path works, and a firewall only
@@ -244,32 +249,32 @@ async fn measure(
     };
     for _ in 0..2 {
         if round_trip > SHORT_ROUND_TRIP {
-            round_trip = pinger.echo(0).await.map_or(round_trip, |time| time.min(round_trip));
+            round_trip = pinger.echo(ping::SMALLEST_SIZE).await.map_or(round_trip, |time| time.min(round_trip));
         }
     }
 
     let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-    let mtu = match extent {
-        Extent::RoundTripAndMtu => measure_mtu(sockets, path, timeout).await?,
-        Extent::RoundTrip => None,
+    let mtu = match scope {
+        Scope::RoundTripAndMtu => measure_mtu(sockets, path, timeout).await?,
+        Scope::RoundTrip => None,
     };
-    let fault = mtu.filter(|mtu| *mtu < size).map(Fault::Mtu);
+    let fault = mtu.filter(|mtu| *mtu < needed_mtu).map(Fault::Mtu);
     Ok(Measurement { fault, round_trip: Some(round_trip), has_mtu: mtu.is_some() })
 }
 
 /// Measures the path MTU to a host's tunnel address. Returns `None` if the host does not answer.
 async fn measure_mtu(
     sockets: &dyn ProbeSockets,
-    Path { vtep, size, gateway, .. }: Path,
+    Path { vtep, needed_mtu, gateway, .. }: Path,
     timeout: Duration,
 ) -> io::Result<Option<usize>> {
-    let outside = Pinger::open(sockets, vtep.into(), timeout)?.path_mtu(size).await;
-    if outside.is_some() {
-        return Ok(outside);
+    let underlay_mtu = Pinger::open(sockets, vtep.into(), timeout)?.path_mtu(needed_mtu).await;
+    if underlay_mtu.is_some() {
+        return Ok(underlay_mtu);
     }
     let Some(gateway) = gateway else { return Ok(None) };
 
     // The underlay passes no pings, so measure inside the overlay. That detects dropped packets, but not fragmentation.
     let overhead = Vxlan::overhead(vtep) as usize;
-    Ok(Pinger::open(sockets, gateway, timeout)?.path_mtu(size - overhead).await.map(|mtu| mtu + overhead))
+    Ok(Pinger::open(sockets, gateway, timeout)?.path_mtu(needed_mtu - overhead).await.map(|mtu| mtu + overhead))
 }

@@ -16,6 +16,8 @@ use super::{IPV4_HEADER, IPV6_HEADER};
 const INTERVAL: Duration = Duration::from_millis(150);
 /// How long a nearby host has to answer. Five echo requests are sent in this time.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
+/// The size that selects an echo request without data, in either IP family.
+pub(super) const SMALLEST_SIZE: usize = 0;
 
 /// Extends a timeout for a distant host by three times its round-trip time, because queues on the way can multiply that
 /// time.
@@ -32,7 +34,7 @@ pub(crate) fn extend_timeout(timeout: Duration, round_trip: Duration) -> Duratio
 /// # Errors
 /// If no raw socket can be opened, which needs the capability `CAP_NET_RAW`.
 pub async fn round_trip(host: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
-    Ok(Pinger::open(&KernelSockets, host.into(), timeout)?.echo(0).await)
+    Ok(Pinger::open(&KernelSockets, host.into(), timeout)?.echo(SMALLEST_SIZE).await)
 }
 
 /// Measures the path MTU to a host, up to `size` bytes including the IP header. Returns `None` if the host does not
@@ -65,7 +67,7 @@ pub(crate) async fn answers(
             };
             // Any ICMP packet from the host proves that it is up, even a "port unreachable" for gossip that was sent to
             // its stopped agent.
-            pinger.exchange(0, |_| Some(0)).await.is_some()
+            pinger.exchange(SMALLEST_SIZE, |_| Some(0)).await.is_some()
         });
     }
 
@@ -100,8 +102,7 @@ impl Pinger {
         Ok(Self { socket, address, timeout, number: u32::from(rand::random::<u16>()) << 16 })
     }
 
-    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply. A
-    /// `size` of 0 sends the smallest possible request.
+    /// Returns the round-trip time of echo requests of `size` bytes with the IP header, or `None` without a reply.
     pub(crate) async fn echo(&mut self, size: usize) -> Option<Duration> {
         let address = self.address;
         let first = self.number;
@@ -115,9 +116,9 @@ impl Pinger {
             if self.echo(size).await.is_some() {
                 return Some(size);
             }
-            self.echo(0).await?;
+            self.echo(SMALLEST_SIZE).await?;
 
-            let mut largest = self.ip_header() + echo::HEADER_LENGTH;
+            let mut largest = self.ip_header_length() + echo::HEADER_LENGTH;
             let mut too_large = size;
             while too_large - largest > 1 {
                 let middle = largest.midpoint(too_large);
@@ -167,11 +168,11 @@ impl Pinger {
         let mut request = echo::request(self.address, self.number);
         self.number = self.number.wrapping_add(1);
 
-        request.resize(size.saturating_sub(self.ip_header()).max(echo::HEADER_LENGTH), 0);
+        request.resize(size.saturating_sub(self.ip_header_length()).max(echo::HEADER_LENGTH), 0);
         request
     }
 
-    const fn ip_header(&self) -> usize {
+    const fn ip_header_length(&self) -> usize {
         if self.address.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER }
     }
 }

@@ -4,7 +4,7 @@
 //! The agents cannot bind the VXLAN port, because the kernel's VXLAN socket may own it. So they read the probes from a
 //! raw socket, which gets a copy of each UDP packet that has passed the firewall. A raw socket slows down all UDP
 //! traffic, so it is open only during a test. The testing agent asks the other agent to open its raw socket by an
-//! encrypted message, which it sends through its ordinary gossip socket (the type `Port`).
+//! encrypted message, which it sends through its [`GossipSocket`].
 
 use std::collections::HashMap;
 use std::io;
@@ -23,19 +23,19 @@ use tracing::debug;
 
 use super::sockets::{ProbeSocket, ProbeSockets};
 use super::{IPV4_HEADER, IPV6_HEADER};
-use crate::transport::Port;
+use crate::transport::GossipSocket;
 
 /// The timeout of a port test. It must be shorter than the five seconds that `cnm` waits for the agent's response.
-const TEST_TIME: Duration = Duration::from_millis(3500);
+const TEST_TIMEOUT: Duration = Duration::from_millis(3500);
 /// How long to wait for the first response before a port counts as closed.
-const OPEN_TIME: Duration = Duration::from_millis(2500);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The pause before an unanswered probe is repeated.
 const INTERVAL: Duration = Duration::from_millis(50);
 /// How many probes must go unanswered before a port counts as closed. If fewer were sent before the timeout, this
 /// process was starved of CPU time, and the test has no result.
 const MIN_PROBES: usize = 10;
 /// How many packet sizes are tried in one round of the MTU search.
-const SIZES: u16 = 8;
+const SIZES_PER_ROUND: u16 = 8;
 /// The size of the first probe.
 const MIN_SIZE: u16 = 80;
 /// The size of the small control probe that follows each batch of MTU probes. Its response shows that the other agent
@@ -97,8 +97,8 @@ struct Listener {
 impl Listener {
     /// Opens a listener for each address family that the host has.
     fn open_all(sockets: &dyn ProbeSockets, test: u64) -> Vec<Self> {
-        let opened = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
-        opened
+        let listeners = [Domain::IPV4, Domain::IPV6].map(|family| Self::open(sockets, family, test));
+        listeners
             .into_iter()
             .filter_map(|listener| {
                 listener.inspect_err(|error| debug!("cannot open a raw socket for the port test: {error}")).ok()
@@ -146,14 +146,14 @@ pub(crate) async fn serve(sockets: Arc<dyn ProbeSockets>, mut requests: broadcas
             Err(RecvError::Lagged(_)) => continue,
             Err(RecvError::Closed) => return,
         };
-        running.retain(|_, start| start.elapsed() < TEST_TIME);
+        running.retain(|_, start| start.elapsed() < TEST_TIMEOUT);
         if running.contains_key(&test) {
             continue;
         }
 
         running.insert(test, Instant::now());
         for listener in Listener::open_all(&*sockets, test) {
-            tokio::spawn(timeout(TEST_TIME, respond(sockets.clone(), listener)));
+            tokio::spawn(timeout(TEST_TIMEOUT, respond(sockets.clone(), listener)));
         }
     }
 }
@@ -175,7 +175,11 @@ async fn respond(sockets: Arc<dyn ProbeSockets>, listener: Listener) {
 
 /// Tests all `targets` at once, and returns the results in the same order. A result is `None` if this process lacks the
 /// capability `CAP_NET_RAW`, or got too little CPU time.
-pub(crate) async fn test(sockets: &dyn ProbeSockets, gossip: &Port, targets: &[PortTarget]) -> Vec<Option<TestedPort>> {
+pub(crate) async fn test(
+    sockets: &dyn ProbeSockets,
+    gossip: &GossipSocket,
+    targets: &[PortTarget],
+) -> Vec<Option<TestedPort>> {
     if targets.is_empty() {
         return Vec::new();
     }
@@ -205,11 +209,11 @@ pub(crate) async fn test(sockets: &dyn ProbeSockets, gossip: &Port, targets: &[P
     let mut running = Vec::new();
     for ((&PortTarget { address, agent }, responses), target) in targets.iter().zip(receivers).zip(0..) {
         let probe = Probe { test, target, size: 0, is_response: false };
-        let path = sockets.open_udp(address.ip()).map(|socket| Path { socket, address, probe, responses });
+        let tester = sockets.open_udp(address.ip()).map(|socket| PortTester { socket, address, probe, responses });
         let gossip = gossip.clone();
         running.push(tokio::spawn(async move {
-            let Ok(path) = path else { return Some(closed(address)) };
-            path.test(&gossip, agent).await
+            let Ok(tester) = tester else { return Some(closed_port(address)) };
+            tester.test(&gossip, agent).await
         }));
     }
     let mut results = Vec::new();
@@ -219,12 +223,12 @@ pub(crate) async fn test(sockets: &dyn ProbeSockets, gossip: &Port, targets: &[P
     results
 }
 
-const fn closed(address: SocketAddr) -> TestedPort {
+const fn closed_port(address: SocketAddr) -> TestedPort {
     TestedPort { address, open: false, path_mtu: None, round_trip_seconds: None }
 }
 
-/// The path to one tested VXLAN port: sends the probes, and receives their responses.
-struct Path {
+/// Tests one VXLAN port: sends the probes, and receives their responses.
+struct PortTester {
     socket: Box<dyn ProbeSocket>,
     address: SocketAddr,
     /// The template for this port's probes, which differ only in their size.
@@ -233,20 +237,20 @@ struct Path {
     responses: mpsc::UnboundedReceiver<u16>,
 }
 
-impl Path {
+impl PortTester {
     /// Tests the VXLAN port and its path MTU. Through `gossip`, asks the other host's `agent` to answer the probes.
-    async fn test(mut self, gossip: &Port, agent: SocketAddr) -> Option<TestedPort> {
+    async fn test(mut self, gossip: &GossipSocket, agent: SocketAddr) -> Option<TestedPort> {
         let start = Instant::now();
         let address = self.address;
         if self.socket.connect(address).await.is_err() {
-            return Some(closed(address));
+            return Some(closed_port(address));
         }
 
         // Each probe has a different size, so that a response can be matched with its probe for the round-trip time.
         let mut sent = Vec::new();
         let (smallest, round_trip) = loop {
-            if start.elapsed() > OPEN_TIME {
-                return (sent.len() >= MIN_PROBES).then(|| closed(address));
+            if start.elapsed() > FIRST_RESPONSE_TIMEOUT {
+                return (sent.len() >= MIN_PROBES).then(|| closed_port(address));
             }
             gossip.request_port_test(agent, self.probe.test);
             let size = MIN_SIZE + sent.len() as u16;
@@ -260,7 +264,7 @@ impl Path {
         };
 
         let search = self.find_mtu(smallest, INTERVAL.max(round_trip * 2));
-        let path_mtu = timeout_at(start + TEST_TIME, search).await.ok().flatten().map(u32::from);
+        let path_mtu = timeout_at(start + TEST_TIMEOUT, search).await.ok().flatten().map(u32::from);
         Some(TestedPort { address, open: true, path_mtu, round_trip_seconds: Some(round_trip.as_secs_f64()) })
     }
 
@@ -292,35 +296,35 @@ impl Path {
         answered
     }
 
-    /// Searches for the size of the largest packet that arrives without fragmentation. `arrived` is a size that is
-    /// known to arrive. `pause` is how long a response may take.
-    async fn find_mtu(&mut self, mut arrived: u16, pause: Duration) -> Option<u16> {
+    /// Searches for the size of the largest packet that arrives without fragmentation. `largest_arrived` is a size that
+    /// is known to arrive. `pause` is how long a response may take.
+    async fn find_mtu(&mut self, mut largest_arrived: u16, pause: Duration) -> Option<u16> {
         self.socket.forbid_fragments(self.address.ip()).ok()?;
         let limit = self.socket.route_mtu().map_or(MAX_MTU, |mtu| mtu.min(MAX_MTU));
-        arrived = self.send_round(&[limit], pause).await.into_iter().fold(arrived, u16::max);
+        largest_arrived = self.send_round(&[limit], pause).await.into_iter().fold(largest_arrived, u16::max);
 
-        // `arrived` is the largest size that has got through. A probe can be lost by chance, so `arrived + 1` counts as
+        // A probe can be lost by chance, so `largest_arrived + 1` counts as
         // too large only after `MAX_LOSSES` losses.
         let mut upper = limit;
         let mut losses = 0;
-        while arrived < limit && losses < MAX_LOSSES {
-            let step = (upper - arrived).div_ceil(SIZES).max(1);
-            let larger = (1..=SIZES).map(|number| (arrived + number * step).min(limit));
-            let mut sizes: Vec<u16> = [arrived + 1].into_iter().chain(larger).collect();
+        while largest_arrived < limit && losses < MAX_LOSSES {
+            let step = (upper - largest_arrived).div_ceil(SIZES_PER_ROUND).max(1);
+            let larger = (1..=SIZES_PER_ROUND).map(|number| (largest_arrived + number * step).min(limit));
+            let mut sizes: Vec<u16> = [largest_arrived + 1].into_iter().chain(larger).collect();
             sizes.dedup();
 
             let answered = self.send_round(&sizes, pause).await;
-            match answered.iter().copied().max().filter(|size| *size > arrived) {
+            match answered.iter().copied().max().filter(|size| *size > largest_arrived) {
                 Some(size) => {
                     upper = sizes.iter().copied().find(|other| *other > size).unwrap_or(limit);
-                    arrived = size;
+                    largest_arrived = size;
                     losses = 0;
                 }
                 // Blame the packet size only if the small control probe was answered. If not, the peer may be slow.
                 None => losses += usize::from(answered.contains(&CONTROL_SIZE)),
             }
         }
-        Some(arrived)
+        Some(largest_arrived)
     }
 }
 

@@ -8,14 +8,17 @@ use super::statistics::Rejection;
 /// The largest datagram, in bytes. With its headers, it fits in IPv6's minimum MTU (1280), so it is never fragmented.
 /// Some firewalls drop fragments.
 pub(super) const MAX_DATAGRAM_BYTES: usize = 1232;
-pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE - Header::SIZE - TAG;
+pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE_SIZE - Header::SIZE - TAG_SIZE;
 /// The oldest datagram version that this agent can read and write. The first datagram to a host uses this version.
 pub(super) const OLDEST_VERSION: u8 = 1;
 /// The newest datagram version that this agent can read and write. Two agents use the newest version that both know.
 pub(super) const NEWEST_VERSION: u8 = 1;
 /// The lengths of the nonce and of the authentication tag, in bytes.
-const NONCE: usize = 24;
-const TAG: usize = 16;
+const NONCE_SIZE: usize = 24;
+const TAG_SIZE: usize = 16;
+
+/// Stands for a session id that is not known yet. No process has this id.
+pub(super) const UNKNOWN_SESSION: u64 = 0;
 
 /// Length of a key in bytes.
 pub(crate) const KEY_SIZE: usize = 32;
@@ -40,7 +43,7 @@ impl Keys {
 
     /// Encrypts a header and a payload into a datagram with the format `version`.
     pub(super) fn seal(&self, version: u8, header: &Header, payload: &[u8]) -> Vec<u8> {
-        let nonce: [u8; NONCE] = rand::random();
+        let nonce: [u8; NONCE_SIZE] = rand::random();
         let text = [&header.encode(), payload].concat();
         [&[version], &nonce[..], &encrypt(&self.0[0], &nonce, &[version], &text)].concat()
     }
@@ -51,11 +54,11 @@ impl Keys {
             return Err(Rejection::Malformed);
         }
         let (&version, rest) = datagram.split_first().ok_or(Rejection::Malformed)?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE>().ok_or(Rejection::Malformed)?;
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_SIZE>().ok_or(Rejection::Malformed)?;
         if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
             return Err(Rejection::OtherVersion);
         }
-        if sealed.len() < Header::SIZE + TAG {
+        if sealed.len() < Header::SIZE + TAG_SIZE {
             return Err(Rejection::Malformed);
         }
 
@@ -70,8 +73,8 @@ impl Keys {
 pub(super) struct Header {
     /// The sender's session id, which each agent process chooses randomly at its start.
     pub(super) from: u64,
-    /// The receiver's session id, or 0 if the sender does not know it yet. A restarted receiver has a new id, so an
-    /// attacker cannot replay datagrams from before the restart.
+    /// The receiver's session id, or [`UNKNOWN_SESSION`] if the sender does not know it yet. A restarted receiver has a
+    /// new id, so an attacker cannot replay datagrams from before the restart.
     pub(super) to: u64,
     /// The datagram's sequence number. The sender never uses a number twice.
     pub(super) counter: u64,
@@ -86,6 +89,11 @@ pub(super) struct Header {
 
 impl Header {
     const SIZE: usize = 30;
+
+    /// Whether the datagram is a handshake, rather than a part of a message.
+    pub(super) const fn is_handshake(&self) -> bool {
+        self.parts == 0
+    }
 
     fn encode(&self) -> [u8; Self::SIZE] {
         let mut bytes = [0; Self::SIZE];

@@ -31,7 +31,7 @@ use tracing::debug;
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::host::is_wireguard_address;
-use datagram::{Header, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, OLDEST_VERSION};
+use datagram::{Header, MAX_DATAGRAM_BYTES, MAX_PAYLOAD_BYTES, OLDEST_VERSION, UNKNOWN_SESSION};
 pub(crate) use datagram::{KEY_SIZE, Keys};
 use hello::Hello;
 use process_list::ProcessList;
@@ -61,7 +61,7 @@ type Inboxes = Arc<Mutex<HashMap<u32, mpsc::Sender<Received>>>>;
 
 /// The UDP port that all chitchat instances of this process share. It is closed when the last clone is dropped.
 #[derive(Clone)]
-pub(crate) struct Port {
+pub(crate) struct GossipSocket {
     keys: watch::Sender<Keys>,
     outbox: mpsc::UnboundedSender<Outgoing>,
     inboxes: Inboxes,
@@ -71,14 +71,14 @@ pub(crate) struct Port {
 
 enum Outgoing {
     Message { to: SocketAddr, instance: u32, message: Vec<u8> },
-    Greeting(SocketAddr),
+    Handshake(SocketAddr),
 }
 
-impl Port {
+impl GossipSocket {
     /// Starts the task that sends and receives datagrams. `address` is this host's advertised address.
     pub(crate) fn start(datagrams: impl Datagrams, address: SocketAddr, keys: Keys) -> io::Result<Self> {
         let (outbox, outgoing) = mpsc::unbounded_channel();
-        let port = Self {
+        let socket = Self {
             keys: watch::Sender::new(keys),
             outbox,
             inboxes: Inboxes::default(),
@@ -88,19 +88,19 @@ impl Port {
         let worker = Worker {
             datagrams,
             address,
-            keys: port.keys.subscribe(),
+            keys: socket.keys.subscribe(),
             session: rand::random_range(1..=u64::MAX), // 0 stands for an unknown session id
             counter: 0,
             peers: HashMap::new(),
             sessions: HashMap::new(),
-            inboxes: port.inboxes.clone(),
-            statistics: port.statistics.clone(),
-            port_tests: port.port_tests.clone(),
+            inboxes: socket.inboxes.clone(),
+            statistics: socket.statistics.clone(),
+            port_tests: socket.port_tests.clone(),
             compressor: Compressor::new(1)?, // zstd's compression level
             decompressor: Decompressor::new()?,
         };
         tokio::spawn(worker.run(outgoing));
-        Ok(port)
+        Ok(socket)
     }
 
     pub(crate) fn set_keys(&self, keys: Keys) {
@@ -109,7 +109,7 @@ impl Port {
 
     /// Returns the transport for one gossip instance: 0 for the cluster's membership, or a VNI for that network.
     pub(crate) fn instance(&self, instance: u32) -> impl Transport {
-        Instance { port: self.clone(), instance }
+        InstanceTransport { socket: self.clone(), instance }
     }
 
     /// Sends an encoded message directly to a gossip instance on another host, bypassing the local gossip library.
@@ -129,9 +129,9 @@ impl Port {
     }
 
     /// Sends a handshake to another agent, whose answer proves that it has a valid key.
-    pub(crate) fn greet(&self, to: SocketAddr) {
+    pub(crate) fn send_handshake(&self, to: SocketAddr) {
         // Ignore the error: the UDP socket's task has ended, which the gossip instances report.
-        let _ = self.outbox.send(Outgoing::Greeting(to));
+        let _ = self.outbox.send(Outgoing::Handshake(to));
     }
 
     /// Locks the counters of sent, received and refused datagrams. Sending and receiving are blocked until the guard is
@@ -141,22 +141,22 @@ impl Port {
     }
 }
 
-struct Instance {
-    port: Port,
+struct InstanceTransport {
+    socket: GossipSocket,
     instance: u32,
 }
 
 #[async_trait]
-impl Transport for Instance {
+impl Transport for InstanceTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, inbox) = mpsc::channel(MAX_WAITING_MESSAGES);
-        lock(&self.port.inboxes).insert(self.instance, sender);
+        lock(&self.socket.inboxes).insert(self.instance, sender);
         Ok(Box::new(InstanceSocket {
             instance: self.instance,
             inbox,
-            outbox: self.port.outbox.clone(),
+            outbox: self.socket.outbox.clone(),
             processes: ProcessList::default(),
-            statistics: self.port.statistics.clone(),
+            statistics: self.socket.statistics.clone(),
         }))
     }
 }
@@ -217,7 +217,7 @@ struct Worker<D> {
 /// What this process knows about the agent process at another address.
 #[derive(Default)]
 struct Peer {
-    /// The peer's session id, or 0 if it is not known yet.
+    /// The peer's session id, or [`UNKNOWN_SESSION`].
     session: u64,
     /// The format version of datagrams to this peer. It is 0 (the oldest format) until the peer's handshake arrives.
     version: u8,
@@ -241,7 +241,7 @@ impl<D: Datagrams> Worker<D> {
                 }
                 message = outgoing.recv() => match message {
                     Some(Outgoing::Message { to, instance, message }) => self.send(to, instance, message).await,
-                    Some(Outgoing::Greeting(to)) => self.send_handshake(to, 0).await,
+                    Some(Outgoing::Handshake(to)) => self.send_handshake(to, UNKNOWN_SESSION).await,
                     None => return,
                 },
                 received = self.datagrams.recv_from(&mut buffer) => match received {
@@ -260,9 +260,9 @@ impl<D: Datagrams> Worker<D> {
     async fn send(&mut self, to: SocketAddr, instance: u32, message: Vec<u8>) {
         let peer = self.peers.entry(to).or_default();
         let session = peer.session;
-        if session == 0 {
+        if session == UNKNOWN_SESSION {
             peer.waiting.insert(instance, message);
-            return self.send_handshake(to, 0).await;
+            return self.send_handshake(to, UNKNOWN_SESSION).await;
         }
 
         let message = match self.compressor.compress(&message) {
@@ -270,26 +270,27 @@ impl<D: Datagrams> Worker<D> {
             Err(error) => return debug!("compress message: {error}"),
         };
         let parts = message.chunks(MAX_PAYLOAD_BYTES);
-        let Ok(number) = u8::try_from(parts.len()) else {
+        let Ok(part_count) = u8::try_from(parts.len()) else {
             return debug!("a message of {} bytes is too long", message.len());
         };
-        for (part, payload) in (0..number).zip(parts) {
-            self.transmit(to, Header { to: session, instance, part, parts: number, ..self.header() }, payload).await;
+        for (part, payload) in (0..part_count).zip(parts) {
+            self.transmit(to, Header { to: session, instance, part, parts: part_count, ..self.header() }, payload)
+                .await;
         }
     }
 
     /// Sends a handshake, from which the receiver learns this process's session id. `session` is the receiver's session
-    /// id, or 0 if it is unknown.
+    /// id, or [`UNKNOWN_SESSION`].
     async fn send_handshake(&mut self, to: SocketAddr, session: u64) {
-        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. A session id of
-        // 0 means that this handshake does not answer a datagram, so there is no address to report.
-        let seen = if session == 0 { None } else { Some(to) };
+        // `seen` shows the receiver from which address its datagrams arrive, so that it can detect NAT. An unknown
+        // session id means that this handshake does not answer a datagram, so there is no address to report.
+        let seen = if session == UNKNOWN_SESSION { None } else { Some(to) };
         let hello = Hello::new(self.address, seen).encode();
         self.transmit(to, Header { to: session, ..self.header() }, &hello).await;
     }
 
     fn header(&self) -> Header {
-        Header { from: self.session, to: 0, counter: 0, instance: 0, part: 0, parts: 0 }
+        Header { from: self.session, to: UNKNOWN_SESSION, counter: 0, instance: 0, part: 0, parts: 0 }
     }
 
     async fn transmit(&mut self, to: SocketAddr, header: Header, payload: &[u8]) {
@@ -307,7 +308,7 @@ impl<D: Datagrams> Worker<D> {
         if header.to != self.session {
             // The sender does not know this process's session id, so send the id in a handshake. Do not reply if the
             // datagram is itself such a reply, or two agents could answer each other forever.
-            let is_answer = header.parts == 0 && header.to != 0;
+            let is_answer = header.is_handshake() && header.to != UNKNOWN_SESSION;
             if !is_answer {
                 self.send_handshake(from, header.from).await;
             }
@@ -316,8 +317,8 @@ impl<D: Datagrams> Worker<D> {
 
         let session = self.sessions.entry(header.from).or_default();
         session.accept(header.counter)?;
-        let hello = if header.parts == 0 { Hello::decode(&payload) } else { None };
-        let message = if header.parts == 0 { None } else { session.add(&header, payload)? };
+        let hello = if header.is_handshake() { Hello::decode(&payload) } else { None };
+        let message = if header.is_handshake() { None } else { session.add(&header, payload)? };
         lock(&self.statistics).accept(from, datagram.len());
 
         let peer = self.peers.entry(from).or_default();

@@ -10,11 +10,11 @@ use chitchat::{ChitchatId, Deserializable, Serializable};
 /// The maximum size of the process list, in bytes. A message holds 65,507 bytes, and needs room for changes, too.
 const MAX_LIST_BYTES: usize = 60_000;
 /// The bytes that follow each process id in the list: a heartbeat counter and two version numbers, 8 bytes each.
-const DIGEST: usize = 3 * 8;
+const COUNTERS_BYTES: usize = 3 * 8;
 /// The bytes before a gossip message's type: the magic number and the protocol version.
-const PREFIX: usize = 3;
+const TYPE_OFFSET: usize = 3;
 /// The types of the chitchat messages that contain a process list: SYN and SYN-ACK.
-const WITH_LIST: [u8; 2] = [0, 1];
+const TYPES_WITH_LIST: [u8; 2] = [0, 1];
 
 /// The processes that a chitchat instance knows.
 #[derive(Default)]
@@ -50,20 +50,20 @@ impl ProcessList {
 
 /// Returns the bytes that a process takes in the list.
 fn size(process: &ChitchatId) -> usize {
-    process.serialized_len() + DIGEST
+    process.serialized_len() + COUNTERS_BYTES
 }
 
 /// Parses the list of processes in a message. Returns `None` if the message has none.
 fn parse(message: &[u8]) -> Option<Vec<ChitchatId>> {
-    let (kind, mut rest) = message.get(PREFIX..)?.split_first()?;
-    if !WITH_LIST.contains(kind) {
+    let (kind, mut rest) = message.get(TYPE_OFFSET..)?.split_first()?;
+    if !TYPES_WITH_LIST.contains(kind) {
         return None;
     }
 
     let count = u16::deserialize(&mut rest).ok()?;
     let processes = (0..count).map(|_| {
         let process = ChitchatId::deserialize(&mut rest).ok()?;
-        rest = rest.get(DIGEST..)?;
+        rest = rest.get(COUNTERS_BYTES..)?;
         Some(process)
     });
     processes.collect()
@@ -82,7 +82,7 @@ mod tests {
         (processes.end - processes.start).serialize(&mut bytes);
         for process in processes {
             ChitchatId::new(address.to_string(), process.into(), address).serialize(&mut bytes);
-            bytes.extend([0; DIGEST]);
+            bytes.extend([0; COUNTERS_BYTES]);
         }
         bytes
     }

@@ -26,7 +26,7 @@ pub(crate) fn values() -> Vec<(u32, String)> {
         let session = sessions.entry(header.from).or_default();
         session.accept(header.counter).unwrap();
         // Skip handshakes, which carry no gossip message.
-        if header.parts == 0 {
+        if header.is_handshake() {
             continue;
         }
         let message = session.add(&header, payload).unwrap().expect("each message fits into one datagram");

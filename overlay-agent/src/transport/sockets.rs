@@ -14,6 +14,7 @@ use crate::host::is_wireguard_address;
 /// How long to retry binding a port that is in use. When the main loop restarts, its previous sockets are closed a
 /// moment later.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// Sends and receives datagrams: UDP sockets, or a network in memory in the tests.
 #[async_trait]
@@ -23,20 +24,20 @@ pub(crate) trait Datagrams: Send + Sync + 'static {
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 }
 
-/// The agent's UDP sockets. Datagrams to a WireGuard address use `tunnel`, and all other datagrams use `outside`.
+/// The agent's UDP sockets. Datagrams to a WireGuard address use `tunnel`, and all other datagrams use `underlay`.
 pub(crate) struct Sockets {
-    outside: UdpSocket,
+    underlay: UdpSocket,
     /// The socket on the WireGuard address. `None` if this host has no WireGuard.
     tunnel: Option<UdpSocket>,
 }
 
 impl Sockets {
-    pub(crate) async fn open(outside: SocketAddr, tunnel: Option<IpAddr>) -> anyhow::Result<Self> {
+    pub(crate) async fn open(underlay: SocketAddr, tunnel: Option<IpAddr>) -> anyhow::Result<Self> {
         let tunnel = match tunnel {
-            Some(address) => Some(bind(SocketAddr::new(address, outside.port())).await?),
+            Some(address) => Some(bind(SocketAddr::new(address, underlay.port())).await?),
             None => None,
         };
-        Ok(Self { outside: bind(outside).await?, tunnel })
+        Ok(Self { underlay: bind(underlay).await?, tunnel })
     }
 }
 
@@ -53,7 +54,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
 
     // Enlarge the receive buffer, because a host that joins receives the states of many hosts at once. The call fails
     // without CAP_NET_ADMIN. Ignore that: gossip resends any data that the smaller buffer drops.
-    let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &(4 << 20));
+    let _ = nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
     Ok(socket)
 }
 
@@ -62,16 +63,16 @@ impl Datagrams for Sockets {
     async fn send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let socket = match &self.tunnel {
             Some(tunnel) if is_wireguard_address(to.ip()) => tunnel,
-            _ => &self.outside,
+            _ => &self.underlay,
         };
         socket.send_to(datagram, to).await.map(drop)
     }
 
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let Some(tunnel) = &self.tunnel else { return self.outside.recv_from(buffer).await };
+        let Some(tunnel) = &self.tunnel else { return self.underlay.recv_from(buffer).await };
         loop {
             let socket = tokio::select! {
-                ready = self.outside.readable() => ready.map(|()| &self.outside)?,
+                ready = self.underlay.readable() => ready.map(|()| &self.underlay)?,
                 ready = tunnel.readable() => ready.map(|()| tunnel)?,
             };
             match socket.try_recv_from(buffer) {

@@ -119,7 +119,7 @@ impl Device {
 
     /// Sends a packet to each peer that has a keepalive, so that the peer learns this host's current address. Switching
     /// the keepalive off (0 seconds) and on triggers the packet.
-    pub(super) fn greet(&mut self, peers: &BTreeMap<PublicKey, Peer>) -> Result<(), KernelError> {
+    pub(super) fn send_keepalives(&mut self, peers: &BTreeMap<PublicKey, Peer>) -> Result<(), KernelError> {
         let keepalives: Vec<(PublicKey, u16)> = peers.iter().map(|(key, peer)| (*key, peer.keepalive)).collect();
         self.set_keepalive(keepalives.iter().map(|(key, _)| (*key, 0)))?;
         self.set_keepalive(keepalives)

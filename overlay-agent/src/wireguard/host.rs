@@ -36,5 +36,5 @@ pub(crate) struct TunnelHost {
     /// The host's public address from the setting `seeds`. Set only for a seed behind NAT, as in most clouds.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether the other host has an encrypted network in common with this host.
-    pub(crate) has_traffic: bool,
+    pub(crate) shares_encrypted_network: bool,
 }

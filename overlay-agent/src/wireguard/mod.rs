@@ -18,7 +18,7 @@ use std::time::Instant;
 
 use model::KernelError;
 
-use crate::clock::STALE_TIME;
+use crate::clock::RESTART_GRACE_PERIOD;
 use crate::host::{HostId, wireguard_address};
 use device::Device;
 pub(crate) use host::{Tunnel, TunnelHost};
@@ -37,11 +37,11 @@ impl Tunnels {
     /// Opens the WireGuard device, and creates it if necessary. Peers with a keepalive get a packet at once, so that
     /// they learn this host's current address.
     ///
-    /// `outside` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
-    pub(crate) fn open(id: HostId, outside: IpAddr, port: u16) -> Result<Self, KernelError> {
-        let mut device = Device::open(wireguard_address(id), SocketAddr::new(outside, port.wrapping_add(1)))?;
+    /// `underlay` is this host's underlay address, and `port` the UDP port of the agent. The device uses `port + 1`.
+    pub(crate) fn open(id: HostId, underlay: IpAddr, port: u16) -> Result<Self, KernelError> {
+        let mut device = Device::open(wireguard_address(id), SocketAddr::new(underlay, port.wrapping_add(1)))?;
         let (_, peers) = device.restore()?;
-        device.greet(&peers)?;
+        device.send_keepalives(&peers)?;
         Ok(Self { id, device, planner: Planner::default(), started: Instant::now() })
     }
 
@@ -59,7 +59,7 @@ impl Tunnels {
         let age = self.started.elapsed();
         let this = OwnHost { id: self.id, endpoint: self.device.endpoint(), is_behind_nat, keys };
         // Just after the start, `hosts` may be incomplete, so keep the previous agent process's peers.
-        let unknown_peers = if age < STALE_TIME { UnknownPeers::Keep } else { UnknownPeers::Remove };
+        let unknown_peers = if age < RESTART_GRACE_PERIOD { UnknownPeers::Keep } else { UnknownPeers::Remove };
         let plan = self.planner.plan(&this, hosts, &peers, unknown_peers, age);
         self.device.change_peers(plan.changes, &peers)?;
         // Hosts behind NAT may reach each other through this host, their relay, which then needs IPv6 forwarding. Do

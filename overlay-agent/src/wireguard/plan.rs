@@ -44,17 +44,17 @@ pub(super) enum UnknownPeers {
 /// Plans the changes of the WireGuard peers, and remembers which endpoints it has tried.
 #[derive(Default)]
 pub(super) struct Planner {
-    attempts: BTreeMap<HostId, Attempt>,
+    attempts: BTreeMap<HostId, ConnectionAttempts>,
 }
 
 /// The attempts to connect with a host that does not answer.
 #[derive(Clone)]
-struct Attempt {
+struct ConnectionAttempts {
     /// The endpoints at which the host may answer.
     endpoints: Vec<SocketAddr>,
     /// How many attempts were made. They cycle through `endpoints`.
     count: usize,
-    /// When the last attempt began.
+    /// The time at which the last attempt began. `None` before the first attempt.
     time: Option<Duration>,
 }
 
@@ -77,7 +77,7 @@ impl Planner {
         now: Duration,
     ) -> Plan {
         let mut plan = Plan::default();
-        let mut required: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
+        let mut wanted_peers: BTreeMap<PublicKey, PeerChange> = BTreeMap::new();
         // The allowed IPs of each peer. The address of a host that needs a relay is listed under the relay's peer.
         let mut allowed_ips: BTreeMap<HostId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
         self.attempts.retain(|id, _| hosts.iter().any(|host| host.id == *id));
@@ -96,11 +96,11 @@ impl Planner {
             allowed_ips.entry(relay.unwrap_or(host.id)).or_default().insert(wireguard_address(host.id));
             let change =
                 PeerChange { preshared_key: Some(key), endpoint, keepalive: Some(keepalive), ..PeerChange::default() };
-            required.insert(host.tunnel.public_key, change);
+            wanted_peers.insert(host.tunnel.public_key, change);
         }
 
         for host in hosts {
-            if let Some(change) = required.get_mut(&host.tunnel.public_key) {
+            if let Some(change) = wanted_peers.get_mut(&host.tunnel.public_key) {
                 let addresses = allowed_ips.remove(&host.id).unwrap_or_default().into_iter();
                 change.addresses = Some(addresses.map(|address| IpNet::V6(address.into())).collect());
             }
@@ -109,11 +109,13 @@ impl Planner {
         let stale = peers.keys().filter(|key| {
             let is_kept =
                 unknown_peers == UnknownPeers::Keep && !hosts.iter().any(|host| host.tunnel.public_key == **key);
-            !required.contains_key(key) && !is_kept
+            !wanted_peers.contains_key(key) && !is_kept
         });
         plan.changes = stale.map(|key| (*key, PeerChange { remove: true, ..PeerChange::default() })).collect();
         plan.changes.extend(
-            required.into_iter().filter_map(|(key, change)| Some((key, without_unchanged(change, peers.get(&key))?))),
+            wanted_peers
+                .into_iter()
+                .filter_map(|(key, change)| Some((key, without_unchanged(change, peers.get(&key))?))),
         );
         plan
     }
@@ -128,28 +130,28 @@ impl Planner {
         peer: Option<&Peer>,
         now: Duration,
     ) -> Option<SocketAddr> {
-        let endpoints = endpoints(this, host, hosts);
-        let first = Attempt { endpoints: endpoints.clone(), count: 0, time: None };
-        let attempt = self.attempts.entry(host.id).or_insert_with(|| first.clone());
-        let has_changed = attempt.endpoints != endpoints;
+        let endpoints = candidate_endpoints(this, host, hosts);
+        let no_attempts = ConnectionAttempts { endpoints: endpoints.clone(), count: 0, time: None };
+        let attempts = self.attempts.entry(host.id).or_insert_with(|| no_attempts.clone());
+        let has_changed = attempts.endpoints != endpoints;
         // Restart the count of connection attempts if the host's possible endpoints have changed, or if the host is
         // connected. For a connected host behind NAT, set no endpoint: WireGuard learns it from the host's packets.
         if has_changed || is_connected(peer) {
-            *attempt = first;
+            *attempts = no_attempts;
         }
         if is_connected(peer) && (host.is_behind_nat || !has_changed) {
             return None;
         }
 
         let is_new = peer.is_none_or(|peer| peer.endpoint.is_none());
-        let is_due = attempt.time.is_none_or(|time| now.saturating_sub(time) >= ATTEMPT_TIMEOUT);
+        let is_due = attempts.time.is_none_or(|time| now.saturating_sub(time) >= ATTEMPT_TIMEOUT);
         if !(is_new || has_changed || (needs_connection(this, host) && is_due)) {
             return None;
         }
 
-        let chosen = *endpoints.get(attempt.count % endpoints.len().max(1))?;
-        attempt.count += 1;
-        attempt.time = Some(now);
+        let chosen = *endpoints.get(attempts.count % endpoints.len().max(1))?;
+        attempts.count += 1;
+        attempts.time = Some(now);
         Some(chosen)
     }
 
@@ -164,7 +166,7 @@ impl Planner {
         peer: Option<&Peer>,
     ) -> Option<HostId> {
         let has_tried_all =
-            self.attempts.get(&host.id).is_some_and(|attempt| attempt.count > ROUNDS * attempt.endpoints.len());
+            self.attempts.get(&host.id).is_some_and(|attempts| attempts.count > ROUNDS * attempts.endpoints.len());
         if is_connected(peer) || !has_tried_all || !this.is_behind_nat || !host.is_behind_nat {
             return None;
         }
@@ -176,9 +178,10 @@ impl Planner {
 
 /// Whether the connection to a host must stay open: it carries an encrypted network, or gossip through NAT.
 const fn needs_connection(this: &OwnHost<'_>, host: &TunnelHost) -> bool {
-    host.has_traffic || host.is_behind_nat || this.is_behind_nat
+    host.shares_encrypted_network || host.is_behind_nat || this.is_behind_nat
 }
 
+/// Removes the settings that `peer` already has from `change`. Returns `None` if nothing is left to change.
 fn without_unchanged(mut change: PeerChange, peer: Option<&Peer>) -> Option<PeerChange> {
     let Some(peer) = peer else { return Some(change) };
     change.preshared_key = change.preshared_key.filter(|key| *key != peer.preshared_key);
@@ -195,7 +198,7 @@ fn is_connected(peer: Option<&Peer>) -> bool {
 /// - Its public address in the setting `seeds`.
 /// - If it is behind NAT, the endpoints that seeds observe.
 /// - Its own address, which works within its LAN.
-fn endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
+fn candidate_endpoints(this: &OwnHost<'_>, host: &TunnelHost, hosts: &[TunnelHost]) -> Vec<SocketAddr> {
     let public = host.public_address.map(|address| SocketAddr::new(address, host.tunnel.endpoint.port()));
     let mut endpoints = Vec::from_iter(public);
     if host.is_behind_nat {

@@ -17,7 +17,7 @@ fn host(id: u8, is_behind_nat: bool) -> TunnelHost {
         observed: BTreeMap::new(),
         relay: None,
     };
-    TunnelHost { id: id.into(), tunnel, is_behind_nat, public_address: None, has_traffic: true }
+    TunnelHost { id: id.into(), tunnel, is_behind_nat, public_address: None, shares_encrypted_network: true }
 }
 
 fn keys(numbers: &[u8]) -> PresharedKeys {
@@ -89,7 +89,7 @@ fn allowed(addresses: &[std::net::Ipv6Addr]) -> BTreeSet<IpNet> {
 
 #[test]
 fn each_host_is_a_peer_with_its_own_address() {
-    let (two, three) = (host(2, false), TunnelHost { has_traffic: false, ..host(3, false) });
+    let (two, three) = (host(2, false), TunnelHost { shares_encrypted_network: false, ..host(3, false) });
     let mut one = Simulation::new(host(1, false));
     one.update(&[two.clone(), three.clone()], UnknownPeers::Remove);
     assert_eq!(one.peer(&two).endpoint.unwrap().to_string(), "192.0.2.2:4795");

@@ -46,8 +46,8 @@ impl<'a> Overlay<'a> {
     }
 
     /// Starts a new agent.
-    pub(crate) fn restart(&mut self, stale_time: Duration) -> &mut OverlayTables {
-        self.kernel = self.host.enter(|| OverlayTables::open(stale_time)).expect("the kernel can be opened");
+    pub(crate) fn restart(&mut self, grace_period: Duration) -> &mut OverlayTables {
+        self.kernel = self.host.enter(|| OverlayTables::open(grace_period)).expect("the kernel can be opened");
         &mut self.kernel
     }
 

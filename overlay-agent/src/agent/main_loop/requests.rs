@@ -28,17 +28,17 @@ const MAX_DRAIN_TIME: Duration = Duration::from_secs(4);
 impl Agent<'_> {
     /// Tries again to answer the requests that wait for other hosts.
     pub(super) async fn respond_to_waiting(&mut self) {
-        for (request, since) in std::mem::take(&mut self.process.waiting) {
-            self.respond(request, since).await;
+        for (request, arrived_at) in std::mem::take(&mut self.process.waiting_requests) {
+            self.respond(request, arrived_at).await;
         }
     }
 
-    /// Answers a request, or queues it until other hosts have answered. `since` is when the request arrived.
-    pub(super) async fn respond(&mut self, pending: PendingRequest, since: Instant) {
+    /// Answers a request, or queues it until other hosts have answered.
+    pub(super) async fn respond(&mut self, pending: PendingRequest, arrived_at: Instant) {
         let members = self.cluster.members();
         let response = match &pending.request {
-            Request::Admit(request) => match self.admit(request, since).await {
-                Admission::Pending => return self.process.waiting.push((pending, since)),
+            Request::Admit(request) => match self.admit(request, arrived_at).await {
+                Admission::Pending => return self.process.waiting_requests.push((pending, arrived_at)),
                 Admission::Refused(error) => Response::Refused { error },
                 Admission::Accepted(host_subnets) => {
                     Response::Accepted { firewall_layout: FIREWALL_LAYOUT, host_subnets }
@@ -76,7 +76,7 @@ impl Agent<'_> {
             Request::Drain { links } => match self.dataplane.drain(links) {
                 Ok(drained) if drained.is_empty() => Response::Drained { drained },
                 Ok(drained) => {
-                    let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip(None));
+                    let time = ping::extend_timeout(DRAIN_TIME, self.paths.longest_round_trip());
                     return pending.respond_after(time.min(MAX_DRAIN_TIME), Response::Drained { drained });
                 }
                 Err(error) => Response::Refused { error: Problem::error(error.to_string(), "run `cnm drain` again") },
@@ -113,9 +113,10 @@ impl Agent<'_> {
 
     /// Leaves the cluster, and responds after the other hosts have had time to learn of it.
     fn leave(&mut self, pending: PendingRequest) {
-        let names: Vec<&str> = self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
-        if !names.is_empty() {
-            let msg = format!("this host still uses its host subnets in {}", names.join(", "));
+        let networks: Vec<&str> =
+            self.dataplane.local.values().map(|network| network.definition.name.as_str()).collect();
+        if !networks.is_empty() {
+            let msg = format!("this host still uses its host subnets in {} (overlay networks)", networks.join(", "));
             let advice = "first stop the containers of these networks, and remove the networks that have `ingress`";
             return pending.respond(Response::Refused { error: Problem::error(msg, advice) });
         }
@@ -127,12 +128,12 @@ impl Agent<'_> {
     }
 
     /// Decides whether a container may join the overlay that `request` describes, and prepares this host for the ADD.
-    async fn admit(&mut self, request: &AdmitRequest, since: Instant) -> Admission {
-        if let Some(problem) = self.encryption.refuse(request, &self.process.config.name) {
+    async fn admit(&mut self, request: &AdmitRequest, arrived_at: Instant) -> Admission {
+        if let Some(problem) = self.encryption.find_problem(request, &self.process.config.name) {
             return Admission::Refused(problem);
         }
 
-        let admission = self.cluster.admit(request, since.elapsed()).await;
+        let admission = self.cluster.admit(request, arrived_at.elapsed()).await;
         if let Admission::Accepted(host_subnets) = &admission {
             // Keep a STATUS request for `Request::Define`, which `network create` sends next. The agent uses the kept
             // request to claim host subnets in advance, so that the first ADD need not wait. This does not apply to
@@ -140,7 +141,7 @@ impl Agent<'_> {
             let can_claim_later = !request.claim && request.fixed_subnets().is_empty();
             self.last_status_request = if can_claim_later { Some(request.clone()) } else { None };
 
-            self.prepare(request, host_subnets.as_ref());
+            self.prepare_for_add(request, host_subnets.as_ref());
         }
         admission
     }
@@ -157,14 +158,14 @@ impl Agent<'_> {
         let mut has_claimed = false;
         for request in std::mem::take(&mut self.process.ingress_requests).into_values() {
             if self.cluster.claim_for_containers(&request) {
-                self.prepare(&request, self.cluster.host_subnets(request.vni).as_ref());
+                self.prepare_for_add(&request, self.cluster.host_subnets(request.vni).as_ref());
                 has_claimed = true;
             }
         }
         has_claimed
     }
 
-    fn prepare(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
+    fn prepare_for_add(&mut self, request: &AdmitRequest, host_subnets: Option<&HostSubnets>) {
         // Save the host subnets and the tunnel address, so that a later ADD can read them if the agent is not running.
         self.state.save_claims(&self.cluster);
         self.state.save_admission(request, host_subnets);

@@ -19,7 +19,7 @@ use nix::libc::{
 use tokio::sync::mpsc;
 
 use super::address;
-use crate::kernel::{Change, HostTables, Key, Senders, overlay_notifications};
+use crate::kernel::{AllowedSenders, Change, HostTables, Key, overlay_notifications};
 use crate::networks::Vni;
 use crate::notifications::{NotificationSocket, Notifications};
 use crate::transport::lan::Inbox;
@@ -353,7 +353,7 @@ impl HostTables for Kernel {
         Some(self.state().firewall_generation)
     }
 
-    fn set_senders(&mut self, Senders { vxlan, hosts, .. }: &Senders) -> Result<(), KernelError> {
+    fn set_senders(&mut self, AllowedSenders { vxlan, hosts, .. }: &AllowedSenders) -> Result<(), KernelError> {
         if let Some(overlay) = self.state().overlays.get_mut(&vxlan.vni) {
             overlay.senders = hosts.iter().copied().collect();
         }

@@ -17,7 +17,7 @@ use super::sockets::Sockets;
 use crate::agent::dataplane::Dataplane;
 use crate::agent::encryption::Encryption;
 use crate::agent::machine::Machine;
-use crate::clock::STALE_TIME;
+use crate::clock::RESTART_GRACE_PERIOD;
 use crate::cluster::{Cluster, PersistentState};
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses};
@@ -53,8 +53,8 @@ impl Machine for SimulatedMachine {
         ip == address(self.host)
     }
 
-    fn open_encryption(&self, _: &Config, _: HostId, outside: SocketAddr, _: bool) -> Encryption {
-        Encryption::unavailable(outside)
+    fn open_encryption(&self, _: &Config, _: HostId, underlay: SocketAddr, _: bool) -> Encryption {
+        Encryption::unavailable(underlay)
     }
 
     async fn start_cluster(
@@ -63,11 +63,11 @@ impl Machine for SimulatedMachine {
         own: OwnAddresses,
         state: PersistentState,
     ) -> anyhow::Result<Cluster> {
-        Cluster::start_on(self.lan.interface(own.outside), own, config, state).await
+        Cluster::start_on(self.lan.interface(own.underlay), own, config, state).await
     }
 
     fn open_dataplane(&self, _: PathBuf) -> Result<Dataplane, KernelError> {
-        let tables = OverlayTables::new(Box::new(self.kernels[self.host].clone()), STALE_TIME);
+        let tables = OverlayTables::new(Box::new(self.kernels[self.host].clone()), RESTART_GRACE_PERIOD);
         Ok(Dataplane::new(tables, Box::new(self.names.clone()), Box::new(NoPorts)))
     }
 

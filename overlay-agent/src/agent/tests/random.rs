@@ -100,7 +100,7 @@ async fn check(simulation: &mut Simulation) {
             simulation.start(host).await;
         }
     }
-    // Packets are still lost. The limit is below `STALE_TIME`, which would hide stale entries.
+    // Packets are still lost. The limit is below `RESTART_GRACE_PERIOD`, which would hide stale entries.
     simulation.settle(SECOND * 40).await;
 
     simulation.lan.set_conditions(Conditions::default());

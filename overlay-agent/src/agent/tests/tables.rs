@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::{AT_ONCE, SECOND, VNI, connect, disconnect, with_containers};
 use crate::agent::simulation::{RemoteTables, container_address, simulate};
-use crate::clock::STALE_TIME;
+use crate::clock::RESTART_GRACE_PERIOD;
 use crate::transport::lan::Conditions;
 
 #[test]
@@ -66,7 +66,7 @@ fn a_dead_host_is_forgotten_within_three_seconds_and_returns() {
 fn the_containers_of_a_host_stay_while_its_agent_is_stopped() {
     with_containers(2, async |simulation| {
         simulation.kill(1).await;
-        for _ in 0..STALE_TIME.as_secs() + 20 {
+        for _ in 0..RESTART_GRACE_PERIOD.as_secs() + 20 {
             sleep(SECOND).await;
             assert_eq!(simulation.difference(), None);
         }
@@ -90,7 +90,7 @@ fn a_new_agent_keeps_the_entries_for_a_silent_host_for_a_minute() {
         let before = simulation.tables(0, VNI);
         simulation.kill(1).await;
         simulation.start(0).await;
-        sleep(STALE_TIME - SECOND).await;
+        sleep(RESTART_GRACE_PERIOD - SECOND).await;
         assert_eq!(simulation.tables(0, VNI), before);
 
         sleep(SECOND * 12).await;

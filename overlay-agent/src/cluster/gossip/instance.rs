@@ -16,11 +16,14 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::push::encode_changes;
-use crate::transport::Port;
+use crate::transport::GossipSocket;
+
+/// The number of the gossip instance for the cluster's membership. A network's instance has the VNI as its number.
+pub(in crate::cluster) const MEMBERSHIP_INSTANCE: u32 = 0;
 
 /// How often the agent gossips about the cluster's membership, each time with three other hosts. These exchanges carry
 /// the heartbeats.
-const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
+const MEMBERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 /// How often agents gossip about a network's endpoints. Changes are sent at once, so this only repairs lost messages.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the gossip library keeps deleted entries and dead nodes (agent processes that send no heartbeats).
@@ -29,9 +32,9 @@ const NETWORK_INTERVAL: Duration = Duration::from_secs(2);
 /// each agent restart leaves a dead node in that list for half of the period. If a host returns after the period, its
 /// whole state is sent again.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// The gossip key that a host writes at the end of each update, as a commit marker. A receiver has only part of an
+/// The gossip key that a host writes at the end of each update. A receiver has only part of an
 /// update if this key is missing, or if another key has a newer version.
-const END: &str = "end";
+const COMMIT_MARKER: &str = "end";
 /// The key that marks a host which has not written its entries yet, because it is waiting for the other hosts' entries.
 const JOINING: &str = "joining";
 
@@ -43,7 +46,7 @@ const MAX_EXCHANGES: usize = 100;
 pub(in crate::cluster) enum Written {
     Nothing,
     /// A full gossip exchange is needed: the other hosts do not know this process yet, or the changes exceed a message.
-    First,
+    NeedsExchange,
     /// The changes fit into this message, which can be sent directly.
     Changes(Vec<u8>),
 }
@@ -52,8 +55,8 @@ pub(in crate::cluster) enum Written {
 pub(in crate::cluster) struct Instance {
     chitchat: ChitchatHandle,
     /// The UDP socket that all instances share.
-    port: Port,
-    /// The instance's id in datagrams: 0 for the cluster's membership, or a network's VNI.
+    socket: GossipSocket,
+    /// The instance's id in datagrams: [`MEMBERSHIP_INSTANCE`], or a network's VNI.
     number: u32,
     /// The hosts that have written entries since the last call of [`Instance::take_changed_hosts`].
     changed_hosts: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -62,15 +65,15 @@ pub(in crate::cluster) struct Instance {
 }
 
 impl Instance {
-    /// Starts a gossip instance. `number` is 0 for the cluster's membership, or a VNI for that network's endpoints.
+    /// Starts a gossip instance. `number` is [`MEMBERSHIP_INSTANCE`], or a VNI for that network's endpoints.
     /// `changed` is notified when another host has written entries.
     pub(in crate::cluster) async fn start(
-        port: &Port,
+        socket: &GossipSocket,
         number: u32,
         address: SocketAddr,
         changed: Arc<Notify>,
     ) -> anyhow::Result<Self> {
-        let interval = if number == 0 { HOSTS_INTERVAL } else { NETWORK_INTERVAL };
+        let interval = if number == MEMBERSHIP_INSTANCE { MEMBERSHIP_INTERVAL } else { NETWORK_INTERVAL };
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(address.to_string(), rand::random::<u32>().into(), address),
             cluster_id: format!("overlay-agent {number}"),
@@ -89,7 +92,7 @@ impl Instance {
             extra_liveness_predicate: Some(Box::new(|_| false)),
         };
         let entries = vec![(JOINING.to_owned(), String::new())];
-        let chitchat = spawn_chitchat(config, entries, &port.instance(number)).await?;
+        let chitchat = spawn_chitchat(config, entries, &socket.instance(number)).await?;
 
         let changed_hosts = Arc::<Mutex<BTreeSet<SocketAddr>>>::default();
         let hosts = changed_hosts.clone();
@@ -97,9 +100,9 @@ impl Instance {
             hosts.lock().unwrap_or_else(PoisonError::into_inner).insert(event.node.gossip_advertise_addr);
             changed.notify_one();
         };
-        let listener = chitchat.with_chitchat(|chitchat| chitchat.subscribe_event(END, notify.clone())).await;
-        let port = port.clone();
-        Ok(Self { chitchat, port, number, changed_hosts, started: Instant::now(), _listener: listener })
+        let listener = chitchat.with_chitchat(|chitchat| chitchat.subscribe_event(COMMIT_MARKER, notify.clone())).await;
+        let socket = socket.clone();
+        Ok(Self { chitchat, socket, number, changed_hosts, started: Instant::now(), _listener: listener })
     }
 
     /// Returns the random id that distinguishes this instance from earlier instances on this host.
@@ -120,8 +123,8 @@ impl Instance {
     pub(in crate::cluster) fn push(&self, written: &Written, hosts: impl Iterator<Item = SocketAddr>) {
         match written {
             Written::Nothing => {}
-            Written::First => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
-            Written::Changes(message) => hosts.for_each(|host| self.port.send(host, self.number, message.clone())),
+            Written::NeedsExchange => hosts.take(MAX_EXCHANGES).for_each(|host| self.gossip(host)),
+            Written::Changes(message) => hosts.for_each(|host| self.socket.send(host, self.number, message.clone())),
         }
     }
 
@@ -162,22 +165,22 @@ fn replace_entries(state: &mut NodeState, new: &BTreeMap<String, String>) -> Wri
     stale.iter().for_each(|key| state.delete(key));
     new.iter().for_each(|(key, value)| state.set(key, value));
 
-    let is_first = !state.contains_key(END);
+    let is_first = !state.contains_key(COMMIT_MARKER);
     if state.max_version() == version && !is_first {
         return Written::Nothing;
     }
 
-    // chitchat ignores a write that does not change the value, so give `END` a new value each time.
-    state.set(END, state.max_version() + 1);
+    // chitchat ignores a write that does not change the value, so give `COMMIT_MARKER` a new value each time.
+    state.set(COMMIT_MARKER, state.max_version() + 1);
     match encode_changes(state, version) {
         Some(message) if !is_first => Written::Changes(message),
-        _ => Written::First,
+        _ => Written::NeedsExchange,
     }
 }
 
 /// Whether a copy of a host's state is a consistent snapshot, rather than a partly received update.
 pub(in crate::cluster) fn is_complete(state: &NodeState) -> bool {
-    state.get_versioned(END).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
+    state.get_versioned(COMMIT_MARKER).is_some_and(|end| !end.is_deleted() && end.version == state.max_version())
 }
 
 /// Whether a host is still joining: it waits for the other hosts' gossip entries before it writes its own.
@@ -185,7 +188,7 @@ pub(in crate::cluster) fn is_joining(state: &NodeState) -> bool {
     state.contains_key(JOINING)
 }
 
-/// Returns a host's key-value pairs, without the commit marker `END`.
+/// Returns a host's key-value pairs, without [`COMMIT_MARKER`].
 pub(in crate::cluster) fn entries(state: &NodeState) -> impl Iterator<Item = (&str, &str)> {
-    state.key_values().filter(|(key, _)| *key != END)
+    state.key_values().filter(|(key, _)| *key != COMMIT_MARKER)
 }

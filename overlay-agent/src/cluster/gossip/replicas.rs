@@ -35,7 +35,7 @@ const RELAYED_FOR: Duration = Duration::from_secs(3);
 /// its containers stay connected.
 pub(in crate::cluster) struct Replicas {
     hosts: BTreeMap<SocketAddr, Replica>,
-    contacts: HashMap<SocketAddr, Contact>,
+    histories: HashMap<SocketAddr, HeartbeatHistory>,
     /// Whether a complete gossip state has arrived from every live agent that has written one. False while this host
     /// knows no other agent.
     pub(in crate::cluster) has_all_states: bool,
@@ -44,14 +44,14 @@ pub(in crate::cluster) struct Replicas {
 
 struct Replica {
     host: Member,
-    source: Source,
+    source: StateVersion,
     /// For each network, the version of the gossip state from which the host's endpoints were last copied.
-    endpoints: BTreeMap<Vni, Source>,
+    endpoints: BTreeMap<Vni, StateVersion>,
 }
 
 /// Identifies the gossip state from which a copy was made: the agent process (`generation`) and its state's version.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Source {
+struct StateVersion {
     generation: u64,
     version: u64,
 }
@@ -75,7 +75,7 @@ impl Clock {
 
 /// When heartbeats of a host have arrived, directly or relayed. The times are readings of `Clock`.
 #[derive(Default)]
-struct Contact {
+struct HeartbeatHistory {
     last_heartbeat: Duration,
     first_heartbeat: Option<Duration>,
     /// When the current unbroken series of heartbeats began.
@@ -94,7 +94,7 @@ struct Heartbeat {
 
 /// The result of [`Replicas::copy_endpoints`].
 #[derive(Default)]
-pub(in crate::cluster) struct Progress {
+pub(in crate::cluster) struct CopiedEndpoints {
     pub(in crate::cluster) changed: Vec<(SocketAddr, ChangedEndpoints)>,
     /// Hosts of the network that are alive, but whose endpoints have not arrived yet.
     pub(in crate::cluster) missing: Vec<SocketAddr>,
@@ -103,7 +103,7 @@ pub(in crate::cluster) struct Progress {
 impl Replicas {
     pub(in crate::cluster) fn new() -> Self {
         let clock = Clock { now: Duration::ZERO, last: Instant::now() };
-        Self { hosts: BTreeMap::new(), contacts: HashMap::new(), has_all_states: false, clock }
+        Self { hosts: BTreeMap::new(), histories: HashMap::new(), has_all_states: false, clock }
     }
 
     /// Returns all hosts whose gossip state is stored here. The list may include this host's previous agent process.
@@ -125,7 +125,7 @@ impl Replicas {
 
     /// Returns the time since the last heartbeat of the host at `address` arrived, directly or relayed.
     pub(in crate::cluster) fn heartbeat_age(&self, address: SocketAddr) -> Duration {
-        self.contacts.get(&address).map_or(Duration::MAX, |contact| self.clock.now - contact.last_heartbeat)
+        self.histories.get(&address).map_or(Duration::MAX, |history| self.clock.now - history.last_heartbeat)
     }
 
     pub(in crate::cluster) fn is_alive(&self, address: SocketAddr) -> bool {
@@ -134,9 +134,9 @@ impl Replicas {
 
     /// Whether a host is alive, and has sent heartbeats for [`STEADY_AFTER`] without a break.
     pub(in crate::cluster) fn is_steady(&self, address: SocketAddr) -> bool {
-        let Some(contact) = self.contacts.get(&address) else { return false };
+        let Some(history) = self.histories.get(&address) else { return false };
         self.is_alive(address)
-            && contact.alive_since.is_some_and(|since| contact.last_heartbeat >= since + STEADY_AFTER)
+            && history.alive_since.is_some_and(|since| history.last_heartbeat >= since + STEADY_AFTER)
     }
 
     /// Returns how long this process has listened for heartbeats, excluding any time in which it was suspended.
@@ -150,16 +150,16 @@ impl Replicas {
     /// This matters if the heartbeats have this host's id: they come either from a running clone of this host, or from
     /// this host before its address changed.
     pub(in crate::cluster) fn outlives_relay_delay(&self, address: SocketAddr) -> bool {
-        let Some(contact) = self.contacts.get(&address) else { return false };
+        let Some(history) = self.histories.get(&address) else { return false };
         self.is_alive(address)
-            && contact.first_heartbeat.is_some_and(|first| contact.last_heartbeat >= first + RELAYED_FOR)
+            && history.first_heartbeat.is_some_and(|first| history.last_heartbeat >= first + RELAYED_FOR)
     }
 
     /// Removes the state of a host until its next heartbeat.
     pub(in crate::cluster) fn forget(&mut self, address: SocketAddr) {
         self.hosts.remove(&address);
-        if let Some(contact) = self.contacts.get_mut(&address) {
-            contact.forgotten = true;
+        if let Some(history) = self.histories.get_mut(&address) {
+            history.forgotten = true;
         }
     }
 
@@ -181,15 +181,15 @@ impl Replicas {
             let last_heartbeat = self.store_heartbeat(id, state.heartbeat().into());
             let has_arrived = is_complete(state) || is_joining(state);
             self.has_all_states &= has_arrived || self.clock.now - last_heartbeat >= HEARTBEAT_TIMEOUT;
-            if self.contacts[&address].forgotten {
+            if self.histories[&address].forgotten {
                 continue;
             }
 
             let copy = self.hosts.get(&address).filter(|replica| replica.source.generation == id.generation_id);
             let is_new = copy.is_none_or(|replica| replica.source.version != state.max_version());
-            let complete =
+            let new_record =
                 if is_new && is_complete(state) { state.get(HOST).and_then(decode::<HostRecord>) } else { None };
-            let Some(record) = complete.as_ref().or(copy.map(|replica| &replica.host.record)) else { continue };
+            let Some(record) = new_record.as_ref().or(copy.map(|replica| &replica.host.record)) else { continue };
             let rank = (record.epoch, last_heartbeat);
             if newest.get(&address).is_none_or(|(highest, ..)| rank > *highest) {
                 newest.insert(address, (rank, id, state));
@@ -203,20 +203,21 @@ impl Replicas {
         changed
     }
 
-    /// Stores the heartbeat counter of an agent process. Returns when the counter last increased.
+    /// Stores the heartbeat counter of an agent process. Returns the time of the counter's last increase, as a reading
+    /// of [`Clock`].
     fn store_heartbeat(&mut self, id: &ChitchatId, heartbeat: u64) -> Duration {
         let now = self.clock.now;
-        let contact = self.contacts.entry(id.gossip_advertise_addr).or_default();
-        let last = contact.heartbeats.entry(id.generation_id).or_default();
+        let history = self.histories.entry(id.gossip_advertise_addr).or_default();
+        let last = history.heartbeats.entry(id.generation_id).or_default();
         if heartbeat > last.number {
             *last = Heartbeat { number: heartbeat, arrived: now };
-            let has_returned = now - contact.last_heartbeat >= HEARTBEAT_TIMEOUT;
-            if has_returned || contact.alive_since.is_none() {
-                contact.alive_since = Some(now);
+            let has_returned = now - history.last_heartbeat >= HEARTBEAT_TIMEOUT;
+            if has_returned || history.alive_since.is_none() {
+                history.alive_since = Some(now);
             }
-            contact.last_heartbeat = now;
-            contact.first_heartbeat.get_or_insert(now);
-            contact.forgotten = false;
+            history.last_heartbeat = now;
+            history.first_heartbeat.get_or_insert(now);
+            history.forgotten = false;
         }
         last.arrived
     }
@@ -225,7 +226,7 @@ impl Replicas {
     /// endpoints are carried over, because `copy_endpoints` updates them separately.
     fn copy_host(&mut self, id: &ChitchatId, state: &NodeState) -> bool {
         let address = id.gossip_advertise_addr;
-        let source = Source { generation: id.generation_id, version: state.max_version() };
+        let source = StateVersion { generation: id.generation_id, version: state.max_version() };
         if !is_complete(state) || self.hosts.get(&address).is_some_and(|replica| replica.source == source) {
             return false;
         }
@@ -245,14 +246,15 @@ impl Replicas {
         true
     }
 
-    /// Copies the hosts' endpoints from the gossip `states` of the network `vni`. `only` limits this to some hosts.
+    /// Copies the hosts' endpoints from the gossip `states` of the network `vni`. `only` limits this to some hosts;
+    /// `None` means all hosts.
     pub(in crate::cluster) fn copy_endpoints(
         &mut self,
         vni: Vni,
         states: &BTreeMap<ChitchatId, NodeState>,
         only: Option<&BTreeSet<SocketAddr>>,
-    ) -> Progress {
-        let mut progress = Progress::default();
+    ) -> CopiedEndpoints {
+        let mut copied = CopiedEndpoints::default();
         let hosts: Vec<SocketAddr> = match only {
             Some(hosts) => hosts.iter().copied().collect(),
             None => self.hosts.keys().copied().collect(),
@@ -266,19 +268,19 @@ impl Replicas {
             let state = states.get(&id);
             let Some(state) = state.filter(|state| is_complete(state)) else {
                 if is_alive && !state.is_some_and(is_joining) {
-                    progress.missing.push(address);
+                    copied.missing.push(address);
                 }
                 continue;
             };
 
-            let source = Source { generation: network.generation, version: state.max_version() };
+            let source = StateVersion { generation: network.generation, version: state.max_version() };
             let previous = replica.endpoints.insert(vni, source);
             if previous != Some(source) {
                 let endpoints = replica.host.endpoints.entry(vni).or_default();
-                progress.changed.push((address, update_endpoints(endpoints, state, previous)));
+                copied.changed.push((address, update_endpoints(endpoints, state, previous)));
             }
         }
-        progress
+        copied
     }
 
     /// Removes the endpoints of a network that this host has left.
@@ -291,12 +293,12 @@ impl Replicas {
 }
 
 /// Updates the copy of a host's endpoints to its current `state`, and returns the endpoints that have changed.
-fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Option<Source>) -> ChangedEndpoints {
+fn update_endpoints(endpoints: &mut Endpoints, state: &NodeState, previous: Option<StateVersion>) -> ChangedEndpoints {
     let generation = state.chitchat_id().generation_id;
     // Usually only the entries that are newer than the previous copy need decoding. Decode all entries if the host's
     // agent has restarted, or if chitchat has already discarded tombstones that the copy has not seen.
     let usable = previous.filter(|source| source.generation == generation && state.last_gc_version() <= source.version);
-    let Some(Source { version, .. }) = usable else {
+    let Some(StateVersion { version, .. }) = usable else {
         let macs: BTreeSet<Mac> = entries(state).filter_map(|(key, _)| mac_of_key(key)).collect();
         let new = macs.into_iter().filter_map(|mac| Some((mac, decode_endpoint(state, mac)?))).collect();
         let old = std::mem::replace(endpoints, new);

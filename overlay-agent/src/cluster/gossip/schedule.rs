@@ -19,18 +19,18 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a write is delayed after a container has changed. In this time, chained CNI plugins add the container's
 /// names and ports, so that one write can carry all these changes.
-pub(in crate::cluster) const CHAIN_TIME: Duration = Duration::from_millis(20);
+pub(in crate::cluster) const CHAINED_PLUGINS_DELAY: Duration = Duration::from_millis(20);
 
 pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
     pub(in crate::cluster) wake: Arc<Notify>,
     ticks: Interval,
     /// The time at which the states of all hosts were last read. `None`: they must be read now.
-    pub(in crate::cluster) checked: Option<Instant>,
+    pub(in crate::cluster) last_full_read: Option<Instant>,
     /// The time at which the list of known hosts was last updated. `None`: it must be updated now.
-    pub(in crate::cluster) remembered: Option<Instant>,
+    pub(in crate::cluster) last_known_hosts_update: Option<Instant>,
     /// The time at which hosts that are not alive were last contacted.
-    pub(in crate::cluster) contacted: Instant,
+    pub(in crate::cluster) last_reconnect: Instant,
     /// Whether this host has changes that it has not yet sent to the other hosts.
     pub(in crate::cluster) needs_write: bool,
     next_write: Instant,
@@ -46,9 +46,9 @@ impl Schedule {
         Self {
             wake: Arc::default(),
             ticks,
-            checked: None,
-            remembered: None,
-            contacted: Instant::now(),
+            last_full_read: None,
+            last_known_hosts_update: None,
+            last_reconnect: Instant::now(),
             needs_write: true,
             next_write,
             last_write: Instant::now(),
@@ -58,7 +58,7 @@ impl Schedule {
 
     /// Waits for the next timer or for `wake`, unless the hosts' states must be read at once. Cancel safe.
     pub(in crate::cluster) async fn wait(&mut self) {
-        if self.checked.is_some() {
+        if self.last_full_read.is_some() {
             tokio::select! {
                 () = self.wake.notified() => {}
                 _ = self.ticks.tick() => {}
@@ -75,12 +75,12 @@ impl Schedule {
     /// Delays the next write so that chained plugins can finish, unless other changes are waiting to be sent.
     pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
-            self.next_write = self.next_write.max(Instant::now() + CHAIN_TIME);
+            self.next_write = self.next_write.max(Instant::now() + CHAINED_PLUGINS_DELAY);
         }
     }
 
     /// Brings the next write forward without waiting for chained plugins, because a container has a new address.
-    pub(in crate::cluster) fn hurry(&mut self) {
+    pub(in crate::cluster) fn expedite_write(&mut self) {
         self.is_urgent = true;
         self.next_write = self.next_write.min(self.last_write + ADDRESS_INTERVAL);
     }
@@ -93,7 +93,7 @@ impl Schedule {
     pub(in crate::cluster) fn begin_write_interval(&mut self) {
         // An urgent write announces a new container's address. The container's names and ports will follow in a moment,
         // so shorten the pause before the next write.
-        let interval = if std::mem::take(&mut self.is_urgent) { CHAIN_TIME } else { WRITE_INTERVAL };
+        let interval = if std::mem::take(&mut self.is_urgent) { CHAINED_PLUGINS_DELAY } else { WRITE_INTERVAL };
         self.last_write = Instant::now();
         self.next_write = self.last_write + interval;
     }
@@ -113,11 +113,11 @@ mod tests {
         tokio::time::advance(ADDRESS_INTERVAL).await;
         assert!(!schedule.is_write_due());
 
-        schedule.hurry();
+        schedule.expedite_write();
         assert!(schedule.is_write_due());
         schedule.begin_write_interval();
         assert!(!schedule.is_write_due());
-        tokio::time::advance(CHAIN_TIME).await;
+        tokio::time::advance(CHAINED_PLUGINS_DELAY).await;
         assert!(schedule.is_write_due());
     }
 }

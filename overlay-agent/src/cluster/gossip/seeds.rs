@@ -28,13 +28,13 @@ pub(in crate::cluster) struct Seeds {
 }
 
 impl Seeds {
-    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped. `hosts`
-    /// is the gossip instance for the cluster's membership.
-    pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, hosts: Arc<Instance>) -> Self {
+    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped.
+    /// `membership` is the gossip instance for the cluster's membership.
+    pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, membership: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());
         let mut task = JoinSet::new();
-        task.spawn(contact_seeds(names.subscribe(), own_address, hosts, sender));
+        task.spawn(contact_seeds(names.subscribe(), own_address, membership, sender));
         Self { names, addresses, added: BTreeMap::new(), _task: task }
     }
 
@@ -64,7 +64,7 @@ impl Seeds {
 struct Seed {
     address: Option<SocketAddr>,
     /// The earliest time for the next DNS lookup. A seed is not looked up while it is alive.
-    expires: Instant,
+    next_lookup: Instant,
     /// The pause after the next lookup. It doubles each time, up to [`MAX_PAUSE`].
     pause: Duration,
 }
@@ -75,7 +75,7 @@ struct Seed {
 async fn contact_seeds(
     mut configured: watch::Receiver<Vec<String>>,
     own_address: SocketAddr,
-    hosts: Arc<Instance>,
+    membership: Arc<Instance>,
     addresses: watch::Sender<Addresses>,
 ) {
     let mut seeds: BTreeMap<String, Seed> = BTreeMap::new();
@@ -84,22 +84,25 @@ async fn contact_seeds(
         seeds.retain(|name, _| names.contains(name));
 
         for name in names {
-            let seed =
-                seeds.entry(name.clone()).or_insert(Seed { address: None, expires: Instant::now(), pause: INTERVAL });
+            let seed = seeds.entry(name.clone()).or_insert(Seed {
+                address: None,
+                next_lookup: Instant::now(),
+                pause: INTERVAL,
+            });
             if let Some(address) = seed.address
-                && (address == own_address || hosts.is_live(address).await)
+                && (address == own_address || membership.is_live(address).await)
             {
                 seed.pause = INTERVAL;
                 continue;
             }
 
-            if seed.expires <= Instant::now() {
+            if seed.next_lookup <= Instant::now() {
                 seed.address = resolve(&name, own_address).await.or(seed.address);
-                seed.expires = Instant::now() + seed.pause;
+                seed.next_lookup = Instant::now() + seed.pause;
                 seed.pause = (seed.pause * 2).min(MAX_PAUSE);
             }
             if let Some(address) = seed.address.filter(|address| *address != own_address) {
-                hosts.gossip(address);
+                membership.gossip(address);
             }
         }
 

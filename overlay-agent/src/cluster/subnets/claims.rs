@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::usage::{Usage, capacity};
-use crate::clock::CLAIM_LIFETIME;
+use crate::clock::CLAIM_LIFETIME_SECONDS;
 use crate::cluster::known_hosts::KnownHosts;
 use crate::cluster::records::{Claim, KnownHost};
 use crate::host::HostId;
@@ -32,7 +32,7 @@ use crate::upgrade;
 /// How long this host waits between claiming a host subnet and using it, so that competing claims can arrive.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
 /// How often this host renews the claim on its host subnets while the network has local containers, in seconds.
-const USED_INTERVAL: u64 = 3600;
+const RENEWAL_SECONDS: u64 = 3600;
 
 /// The host subnets that this host claims for its containers, in all networks.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ pub(in crate::cluster) enum Settled {
 impl OwnClaim {
     /// Returns the Unix time until which the host subnets belong to this host, even if its agent is not running.
     pub(crate) const fn expires(&self) -> u64 {
-        self.used + CLAIM_LIFETIME
+        self.used + CLAIM_LIFETIME_SECONDS
     }
 }
 
@@ -152,8 +152,10 @@ impl Claims {
             }
 
             // If the bridge already has a gateway address, prefer its host subnet: containers may be using it.
-            let of_bridge = usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
-            if let Some(host_subnet) = of_bridge.filter(|host_subnet| competition.is_free(claim, subnet, *host_subnet))
+            let bridge_subnet =
+                usage.gateway(subnet).and_then(|gateway| Some(IpNet::new(gateway, prefix).ok()?.trunc()));
+            if let Some(host_subnet) =
+                bridge_subnet.filter(|host_subnet| competition.is_free(claim, subnet, *host_subnet))
             {
                 claim.subnets.insert(host_subnet, Some(competition.next_start_time(claim)));
                 continue;
@@ -189,15 +191,16 @@ impl Claims {
                 let mut subnets = claim.network.host_prefixes.keys().copied();
                 let Some(subnet) = subnets.find(|subnet| subnet.contains(&host_subnet)) else { continue };
                 let own_rank = competition.own_rank(since);
-                let ahead = competition.rival_ranks(vni, subnet, host_subnet).filter(|rank| *rank < own_rank).count();
+                let better_claims =
+                    competition.rival_ranks(vni, subnet, host_subnet).filter(|rank| *rank < own_rank).count();
                 let is_due = self.announced.get(&(vni, host_subnet)).is_some_and(|time| now - *time >= CLAIM_TIME);
 
-                if ahead > 0 {
+                if better_claims > 0 {
                     // Several hosts may lose the same subnet, and would collide again if all took the next free one. So
                     // the second-ranked host takes the first free subnet, the third-ranked host the second, and so on.
                     let replacement = other_host_subnets(subnet, host_subnet)
                         .filter(|candidate| competition.is_free(claim, subnet, *candidate))
-                        .nth(ahead - 1);
+                        .nth(better_claims - 1);
                     claim.subnets.remove(&host_subnet);
                     claim.subnets.extend(replacement.map(|replacement| (replacement, None)));
                     settled.push(match since {
@@ -222,7 +225,7 @@ impl Claims {
     pub(in crate::cluster) fn renew(&mut self, has_containers: impl Fn(Vni) -> bool, unix_time: u64) -> bool {
         let mut has_expired = false;
         self.networks.retain(|vni, own_claim| {
-            if has_containers(*vni) && own_claim.used + USED_INTERVAL <= unix_time {
+            if has_containers(*vni) && own_claim.used + RENEWAL_SECONDS <= unix_time {
                 own_claim.used = unix_time;
             }
             if own_claim.expires() > unix_time {
@@ -299,7 +302,7 @@ impl Claims {
         let own_rank = competition.own_rank(self.get(vni).and_then(|claim| *claim.subnets.get(&fixed)?));
         let claimants = competition.rivals.iter().filter_map(|host| {
             let overlapping = host.claims.get(&vni)?.subnets.iter().filter(|(subnet, _)| overlap(**subnet, fixed));
-            Some((Rank::of(host, overlapping.filter_map(|(_, since)| *since).min()?), host))
+            Some((Rank::of_host(host, overlapping.filter_map(|(_, since)| *since).min()?), host))
         });
         claimants.filter(|(rank, _)| *rank < own_rank).min_by_key(|(rank, _)| *rank).map(|(_, host)| host)
     }
@@ -319,10 +322,10 @@ impl Competition<'_> {
                 // earliest claim wins, so give it the time 0.
                 let selector = upgrade::subnet_selector(host.id, host.address, host.vteps.get(&vni).copied())?;
                 let selected = preferred_host_subnet(subnet, host_subnet.prefix_len(), selector);
-                return (selected == host_subnet).then(|| Rank::of(host, 0));
+                return (selected == host_subnet).then(|| Rank::of_host(host, 0));
             };
             let overlapping = claim.subnets.iter().filter(|(claimed, _)| overlap(**claimed, host_subnet));
-            overlapping.map(|(_, since)| Rank::of(host, since.unwrap_or(u64::MAX))).min()
+            overlapping.map(|(_, since)| Rank::of_host(host, since.unwrap_or(u64::MAX))).min()
         })
     }
 
@@ -340,7 +343,7 @@ impl Competition<'_> {
 }
 
 impl Rank {
-    fn of(host: &KnownHost, since: u64) -> Self {
+    fn of_host(host: &KnownHost, since: u64) -> Self {
         Self { since, id: host.id.unwrap_or_default(), address: host.address }
     }
 }

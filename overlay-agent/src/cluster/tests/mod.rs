@@ -64,7 +64,7 @@ async fn a_change_is_not_delayed_if_its_first_update_is_cancelled() {
     lab.settle(SECOND * 3).await;
     lab.run(SECOND).await;
     lab.create(0, 7, [1]).await;
-    tokio::time::sleep(super::gossip::schedule::CHAIN_TIME).await;
+    tokio::time::sleep(super::gossip::schedule::CHAINED_PLUGINS_DELAY).await;
     lab.agent(0).update().await;
     tokio::time::sleep(Duration::from_millis(1)).await;
 

@@ -29,7 +29,7 @@ async fn start_behind_nat(lab: &mut Lab, number: usize, is_known: bool) {
     let host = &mut lab.hosts[number];
     let router = ([203, 0, 113, u8::try_from(number).unwrap()], 1024);
     let interface = lab.lan.interface_with_tunnel(router.into(), Some(host.address));
-    let own = OwnAddresses { outside: PRIVATE.into(), tunnel: Some(host.address.ip()), is_behind_nat: is_known };
+    let own = OwnAddresses { underlay: PRIVATE.into(), tunnel: Some(host.address.ip()), is_behind_nat: is_known };
     let config = Config::parse(&text).unwrap();
     host.agent = None;
     let mut agent = Cluster::start_on(interface, own, &config, host.state.clone()).await.unwrap();
