@@ -159,7 +159,7 @@ pub struct AdmitRequest {
     /// VXLAN network identifier.
     pub vni: Vni,
     /// The settings that must be the same on all hosts.
-    #[serde(flatten, serialize_with = "LinkSettingsInCheck::serialize")]
+    #[serde(flatten, serialize_with = "LinkSettingsInRequest::serialize")]
     pub definition: LinkSettings,
     /// The address at which this host receives VXLAN packets (its tunnel address).
     pub local: IpAddr,
@@ -200,7 +200,7 @@ pub struct AdmitRequest {
 /// Serializes [`LinkSettings`] inside an [`AdmitRequest`], where `encrypted` is omitted if it is false.
 #[derive(Serialize)]
 #[serde(remote = "LinkSettings")]
-struct LinkSettingsInCheck {
+struct LinkSettingsInRequest {
     name: String,
     port: u16,
     mtu: u32,

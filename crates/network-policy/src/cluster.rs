@@ -58,7 +58,7 @@ pub struct Cluster {
     pub(crate) gateways: BTreeMap<IpAddr, Vec<IpAddr>>,
     /// For each address, the pods that list it in `status.podIPs`. While an address passes from an old pod to a new
     /// one, both may list it.
-    claims: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
+    pods_by_address: BTreeMap<IpAddr, Vec<Arc<Pod>>>,
     /// Each distinct set of pod labels. Replicas share one copy, which saves most of the memory.
     label_sets: BTreeSet<Arc<Labels>>,
     /// The addresses whose pod, labels or node may have changed since the last `Translator::update`.
@@ -96,11 +96,11 @@ impl Cluster {
     pub fn retain(&mut self, kind: Kind, listed: &BTreeSet<ObjectName>) {
         let mut deleted = Vec::new();
         for (key, namespace) in &self.namespaces {
-            let inside = |name: &String| ObjectName { namespace: key.clone(), name: name.clone() };
+            let object_name = |name: &String| ObjectName { namespace: key.clone(), name: name.clone() };
             let names: Vec<_> = match kind {
-                Kind::Policy => namespace.policies.keys().map(inside).collect(),
+                Kind::Policy => namespace.policies.keys().map(object_name).collect(),
                 Kind::Namespace => vec![ObjectName { namespace: String::new(), name: key.clone() }],
-                Kind::Pod => namespace.pods.keys().map(inside).collect(),
+                Kind::Pod => namespace.pods.keys().map(object_name).collect(),
             };
             deleted.extend(names.into_iter().filter(|name| !listed.contains(name)));
         }
@@ -163,10 +163,10 @@ impl Cluster {
 
     fn forget_pod(&mut self, pod: &Pod) {
         for address in &pod.addresses {
-            let claims = self.claims.entry(*address).or_default();
-            claims.retain(|other| other.id != pod.id);
-            if claims.is_empty() {
-                self.claims.remove(address);
+            let pods = self.pods_by_address.entry(*address).or_default();
+            pods.retain(|other| other.id != pod.id);
+            if pods.is_empty() {
+                self.pods_by_address.remove(address);
             }
         }
         // Pods with equal labels share one copy in `label_sets`. Delete that copy if only `label_sets` and this pod
@@ -184,7 +184,7 @@ impl Cluster {
         }
         let pod = Arc::new(pod);
         for address in &pod.addresses {
-            self.claims.entry(*address).or_default().push(Arc::clone(&pod));
+            self.pods_by_address.entry(*address).or_default().push(Arc::clone(&pod));
         }
         let ObjectName { namespace, name } = pod.id.name.clone();
         self.namespaces.entry(namespace).or_default().pods.insert(name, pod);
@@ -227,15 +227,15 @@ impl Cluster {
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&Pod> {
         match self.local_addresses.get(&address) {
             Some(id) => self.find_pod(id),
-            None => self.best_claim(address).filter(|pod| !pod.is_on_this_node),
+            None => self.likeliest_pod(address).filter(|pod| !pod.is_on_this_node),
         }
     }
 
     /// Returns the most likely user of `address` among the pods that list it in the API. A running pod wins against a
     /// terminating pod, and then the newest pod wins.
-    fn best_claim(&self, address: IpAddr) -> Option<&Pod> {
-        let claims = self.claims.get(&address)?.iter().map(Arc::as_ref);
-        claims.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
+    fn likeliest_pod(&self, address: IpAddr) -> Option<&Pod> {
+        let pods = self.pods_by_address.get(&address)?.iter().map(Arc::as_ref);
+        pods.max_by_key(|pod| (!pod.is_terminating, pod.created_at, &pod.id.uid))
     }
 
     pub(crate) fn find_pod(&self, id: &PodId) -> Option<&Pod> {
@@ -247,7 +247,7 @@ impl Cluster {
     /// Returns the pod that has `address` according to the Kubernetes API, if that pod runs on this node.
     #[must_use]
     pub fn local_pod_with(&self, address: IpAddr) -> Option<&PodId> {
-        self.best_claim(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
+        self.likeliest_pod(address).filter(|pod| pod.is_on_this_node).map(|pod| &pod.id)
     }
 
     /// Returns the sandbox whose veth has the name `link` on the node.

@@ -23,9 +23,9 @@ use crate::ranges;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Policy {
     /// The policy's name, as `NAMESPACE/NAME`.
-    pub(crate) title: String,
+    pub(crate) full_name: String,
     /// The pods to which the policy applies.
-    pub(crate) subjects: PodSelector,
+    pub(crate) selected_pods: PodSelector,
     /// What the policy allows, for each direction in which it isolates its pods.
     pub(crate) permits: BTreeMap<Direction, Vec<Permit>>,
     /// For each condition in `permits` that uses an address set: the set's definition, such as "pods with this label".
@@ -50,15 +50,15 @@ enum Ports {
 
 impl Policy {
     pub(crate) fn parse(name: &ObjectName, spec: &Value) -> Self {
-        let mut policy = Self { title: format!("{}/{}", name.namespace, name.name), ..Self::default() };
-        policy.subjects.namespace = Some(name.namespace.clone());
+        let mut policy = Self { full_name: format!("{}/{}", name.namespace, name.name), ..Self::default() };
+        policy.selected_pods.namespace = Some(name.namespace.clone());
         policy.permits = directions(spec).into_iter().map(|direction| (direction, Vec::new())).collect();
         match parse_selector(&spec["podSelector"]) {
-            Ok(selector) => policy.subjects.pod_labels = selector,
+            Ok(selector) => policy.selected_pods.pod_labels = selector,
             Err(error) => {
                 policy.errors.push(format!(
                     "NetworkPolicy {} isolates its whole namespace: invalid podSelector: {error}",
-                    policy.title
+                    policy.full_name
                 ));
                 return policy;
             }
@@ -66,7 +66,7 @@ impl Policy {
 
         for direction in directions(spec) {
             for (index, rule) in items(&spec[direction.to_string()]).enumerate() {
-                let origin = format!("{direction} rule {} of NetworkPolicy {}", index + 1, policy.title);
+                let origin = format!("{direction} rule {} of NetworkPolicy {}", index + 1, policy.full_name);
                 if let Err(error) = policy.add_rule(direction, rule, &origin) {
                     policy.errors.push(format!("{origin} allows nothing: {error}"));
                 }
@@ -93,7 +93,7 @@ impl Policy {
                         // A named port is looked up in the spec of the pod that receives the connection. For ingress,
                         // that is a pod to which the policy applies. For egress, it is the peer.
                         let servers = match (direction, &peer) {
-                            (Direction::Ingress, _) => self.subjects.clone(),
+                            (Direction::Ingress, _) => self.selected_pods.clone(),
                             (Direction::Egress, Peer::Group(Group::Pods(selector))) => selector.clone(),
                             (Direction::Egress, _) => PodSelector::default(),
                         };
@@ -132,7 +132,7 @@ impl Policy {
                 "{entry} is an unknown kind of peer (expected ipBlock, namespaceSelector or podSelector)"
             );
             peers.push(Peer::Group(Group::Pods(PodSelector {
-                namespace: if selects_namespaces { None } else { self.subjects.namespace.clone() },
+                namespace: if selects_namespaces { None } else { self.selected_pods.namespace.clone() },
                 namespace_labels: parse_selector(&entry["namespaceSelector"])?,
                 pod_labels: parse_selector(&entry["podSelector"])?,
             })));

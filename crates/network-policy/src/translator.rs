@@ -48,7 +48,7 @@ impl Translator {
     pub fn update(&mut self, cluster: &mut Cluster) -> Changes {
         let mut changes = Changes::default();
         for address in take(&mut cluster.changed_addresses) {
-            self.update_address(&Candidate::new(cluster, address), &mut changes);
+            self.update_address(&AddressInfo::new(cluster, address), &mut changes);
         }
         if take(&mut cluster.needs_new_filters) {
             let previous = take(&mut self.ruleset.filters);
@@ -58,11 +58,11 @@ impl Translator {
         changes
     }
 
-    fn update_address(&mut self, candidate: &Candidate<'_>, changes: &mut Changes) {
-        let all_ports = (candidate.address, 0)..=(candidate.address, u16::MAX);
+    fn update_address(&mut self, info: &AddressInfo<'_>, changes: &mut Changes) {
+        let all_ports = (info.address, 0)..=(info.address, u16::MAX);
         // Both maps are sorted and have the same keys, so `zip` pairs each group with its members.
         for (group, (condition, members)) in self.groups.values().zip(&mut self.ruleset.members) {
-            let wanted = candidate.members_in(group);
+            let wanted = info.members_in(group);
             let outdated = members.range(all_ports.clone()).filter(|member| !wanted.contains(member));
             for member in Vec::from_iter(outdated.copied()) {
                 members.remove(&member);
@@ -90,23 +90,23 @@ impl Translator {
                 policies.retain(|policy| policy.permits.contains_key(&direction));
                 // If the API has not reported the pod, its labels are unknown, and any of these policies might select
                 // it. To be safe, give the pod a filter that allows nothing.
-                let is_closed = pod.is_none() && !policies.is_empty();
-                policies.retain(|policy| pod.is_some_and(|pod| policy.subjects.pod_labels.matches(&pod.labels)));
-                if is_closed || !policies.is_empty() {
-                    let titles = Vec::from_iter(policies.iter().map(|policy| policy.title.clone()));
-                    let (_, links) = shared.entry((direction, titles)).or_insert((policies, BTreeSet::new()));
+                let denies_all = pod.is_none() && !policies.is_empty();
+                policies.retain(|policy| pod.is_some_and(|pod| policy.selected_pods.pod_labels.matches(&pod.labels)));
+                if denies_all || !policies.is_empty() {
+                    let policy_names = Vec::from_iter(policies.iter().map(|policy| policy.full_name.clone()));
+                    let (_, links) = shared.entry((direction, policy_names)).or_insert((policies, BTreeSet::new()));
                     links.insert(link.clone());
                 }
             }
         }
 
-        for ((direction, titles), (policies, links)) in shared {
+        for ((direction, policy_names), (policies, links)) in shared {
             let mut permits = Vec::new();
             for policy in policies {
                 permits.extend_from_slice(&policy.permits[&direction]);
                 self.groups.extend(policy.groups.clone());
             }
-            self.ruleset.filters.insert(Arc::new(Filter { direction, policies: titles, permits }), links);
+            self.ruleset.filters.insert(Arc::new(Filter { direction, policies: policy_names, permits }), links);
         }
 
         self.ruleset.members.retain(|condition, _| self.groups.contains_key(condition));
@@ -131,11 +131,11 @@ fn find_members(cluster: &Cluster, group: &Group) -> BTreeSet<Member> {
             }
         }
     }
-    addresses.into_iter().flat_map(|address| Candidate::new(cluster, address).members_in(group)).collect()
+    addresses.into_iter().flat_map(|address| AddressInfo::new(cluster, address).members_in(group)).collect()
 }
 
 /// An address, with the data about its pod or node that decides which selectors and `ipBlock`s match it.
-struct Candidate<'a> {
+struct AddressInfo<'a> {
     address: IpAddr,
     pod: Option<&'a Pod>,
     namespace_labels: Option<&'a Labels>,
@@ -143,7 +143,7 @@ struct Candidate<'a> {
     node_addresses: &'a [IpAddr],
 }
 
-impl<'a> Candidate<'a> {
+impl<'a> AddressInfo<'a> {
     fn new(cluster: &'a Cluster, address: IpAddr) -> Self {
         let pod = cluster.owner(address);
         let namespace_labels = pod.and_then(|pod| cluster.namespaces.get(&pod.id.name.namespace)?.labels.as_ref());

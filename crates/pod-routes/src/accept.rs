@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use linux::Linux;
 use model::{Change, HostLock, Intent, Kernel, Link, LinkName, LockMode, Owner};
 
-use crate::device::{self, OWNER, VXLAN, WIREGUARD};
+use crate::device::{self, OWNER, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::pod_subnets::common_supernet;
 
 /// The prefix of the tunnel device's link alias. The rest of the alias lists the subnets that have accept rules.
@@ -26,7 +26,7 @@ const SHORTEST_IPV6_PREFIX: u8 = 32;
 ///
 /// If the `podCIDRs` come from one `--cluster-cidr`, the result is never larger than that subnet.
 /// Distant subnets, like 10.0.0.0/24 and 172.16.0.0/24, are not joined.
-pub(crate) fn cover(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
+pub(crate) fn aggregate(pod_cidrs: impl Iterator<Item = IpNet>) -> Vec<IpNet> {
     let mut subnets: Vec<IpNet> = Vec::new();
     for pod_cidr in pod_cidrs {
         let shortest_prefix = if pod_cidr.addr().is_ipv4() { SHORTEST_IPV4_PREFIX } else { SHORTEST_IPV6_PREFIX };
@@ -76,7 +76,7 @@ pub(crate) fn synchronize(kernel: &mut Linux, tunnel: &Link, subnets: &[IpNet]) 
 /// `None` if `cnm-kubernetes` has not installed such rules since the node booted.
 pub fn accepted_subnet(pod_cidr: IpNet) -> anyhow::Result<Option<IpNet>> {
     let kernel = &mut Linux::open(None)?;
-    for name in [VXLAN, WIREGUARD] {
+    for name in [VXLAN_DEVICE, WIREGUARD_DEVICE] {
         if let Some(tunnel) = device::find(kernel, name)?
             && let Some(list) = tunnel.alias.strip_prefix(ALIAS_PREFIX)
         {
@@ -97,10 +97,10 @@ pub(crate) fn remove(kernel: &mut Linux) -> anyhow::Result<()> {
 mod tests {
     #[test]
     fn near_subnets_are_joined() {
-        let cover = |text: &str| format!("{:?}", super::cover(text.split(' ').map(|net| net.parse().unwrap())));
-        assert_eq!(cover("10.244.2.0/24 10.244.1.0/24"), "[10.244.0.0/22]");
+        let aggregate = |text: &str| format!("{:?}", super::aggregate(text.split(' ').map(|net| net.parse().unwrap())));
+        assert_eq!(aggregate("10.244.2.0/24 10.244.1.0/24"), "[10.244.0.0/22]");
         assert_eq!(
-            cover("fd00:1::/64 172.16.0.0/24 10.0.0.0/24 fd00:1:0:1::/64"),
+            aggregate("fd00:1::/64 172.16.0.0/24 10.0.0.0/24 fd00:1:0:1::/64"),
             "[10.0.0.0/24, 172.16.0.0/24, fd00:1::/63]"
         );
     }

@@ -25,8 +25,8 @@ use crate::node::{Advertisement, Mode, Node, TUNNEL_ADDRESS_ANNOTATION};
 /// It must differ from the pod network's name. Otherwise the last pod's DEL would delete the device and the rules, as
 /// it deletes everything that is labelled with the pod network.
 pub(crate) const OWNER: &str = "cluster-nodes";
-pub(crate) const VXLAN: &str = "vxpods";
-pub(crate) const WIREGUARD: &str = "wgpods";
+pub(crate) const VXLAN_DEVICE: &str = "vxpods";
+pub(crate) const WIREGUARD_DEVICE: &str = "wgpods";
 /// The VNI of the pods' VXLAN device. It differs from 244, the VNI that `cnm-kubernetes` uses in the mode `overlay`.
 pub(crate) const VNI: u32 = 245;
 const WIREGUARD_PORT: u16 = 4796;
@@ -54,7 +54,7 @@ impl Mode {
     }
 
     pub(crate) const fn device(self) -> &'static str {
-        if matches!(self, Self::Wireguard) { WIREGUARD } else { VXLAN }
+        if matches!(self, Self::Wireguard) { WIREGUARD_DEVICE } else { VXLAN_DEVICE }
     }
 
     /// Returns how many bytes the tunnel adds to each packet. `address` is this node's underlay address.
@@ -120,7 +120,7 @@ pub(crate) fn find(kernel: &mut Linux, name: &str) -> anyhow::Result<Option<Link
 
 /// Whether cnm's tunnel device already has the gateway address of `pod_cidr`.
 pub(crate) fn has_gateway(kernel: &mut Linux, pod_cidr: IpNet) -> anyhow::Result<bool> {
-    for name in [VXLAN, WIREGUARD] {
+    for name in [VXLAN_DEVICE, WIREGUARD_DEVICE] {
         if let Some(tunnel) = find(kernel, name)? {
             let addresses = kernel.addresses(Netns::Host, tunnel.index)?;
             return Ok(addresses.iter().any(|address| Some(address.addr()) == first_address(pod_cidr)));
@@ -148,16 +148,16 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16,
     // `underlay: 0` binds the device to no interface, and `group: None` means no multicast group.
     let vxlan = Vxlan { vni: VNI, port, local: address, group: None, underlay: 0, learning: false };
     let (kind, mac, unused_device) = match mode {
-        Mode::Wireguard => (LinkKind::Other("wireguard".into()), None, VXLAN),
-        _ => (LinkKind::Vxlan(vxlan), Some(mac), WIREGUARD),
+        Mode::Wireguard => (LinkKind::Other("wireguard".into()), None, VXLAN_DEVICE),
+        _ => (LinkKind::Vxlan(vxlan), Some(mac), WIREGUARD_DEVICE),
     };
     let name = mode.device();
     if find(kernel, name)?.is_none_or(|link| link.kind != kind) {
         delete(kernel, name)?;
         let created = kernel.create(&LinkSpec { mac, group: network_group(OWNER), ..LinkSpec::new(name, kind) });
-        let is_unknown = created.as_ref().is_err_and(|error| error.errno == EOPNOTSUPP);
+        let is_unsupported = created.as_ref().is_err_and(|error| error.errno == EOPNOTSUPP);
         ensure!(
-            !is_unknown || mode != Mode::Wireguard,
+            !is_unsupported || mode != Mode::Wireguard,
             "the kernel lacks {}; load that module on the node, or set MODE to vxlan, which does not encrypt",
             KernelFeature::Wireguard
         );
@@ -171,24 +171,23 @@ pub(crate) fn create(kernel: &mut Linux, mode: Mode, address: IpAddr, port: u16,
     })
 }
 
-/// Returns the public key of the WireGuard device. Sets its UDP port first, and gives a new device a random
-/// private key.
+/// Sets the WireGuard device's UDP port, and gives a new device a random private key. Returns the public key.
 ///
 /// The private key is stored only in the kernel.
-pub(crate) fn public_key(port: u16) -> anyhow::Result<PublicKey> {
+pub(crate) fn configure_wireguard(port: u16) -> anyhow::Result<PublicKey> {
     let mut socket = WireGuard::open()?;
-    let settings = socket.read(WIREGUARD)?;
+    let settings = socket.read(WIREGUARD_DEVICE)?;
     if let Some(key) = settings.public_key {
         if settings.port != port {
-            socket.configure(WIREGUARD, None, port)?;
+            socket.configure(WIREGUARD_DEVICE, None, port)?;
         }
         return Ok(key);
     }
 
     let mut key = [0; KEY_SIZE];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut key)).context("read /dev/urandom")?;
-    socket.configure(WIREGUARD, Some(key), port)?;
-    socket.read(WIREGUARD)?.public_key.context(
+    socket.configure(WIREGUARD_DEVICE, Some(key), port)?;
+    socket.read(WIREGUARD_DEVICE)?.public_key.context(
         "the kernel has not stored the WireGuard key; cnm tries again by itself; if this lasts, report it as a bug",
     )
 }
@@ -203,7 +202,7 @@ pub(crate) fn configure(
 ) -> anyhow::Result<usize> {
     let name = || LinkName::Name(link.name.clone());
     let mut changes = Vec::new();
-    if link.name == VXLAN && link.mac != Some(mac) {
+    if link.name == VXLAN_DEVICE && link.mac != Some(mac) {
         changes.push(Change::Mac(name(), mac));
     }
     if link.mtu != mtu {

@@ -13,7 +13,7 @@ use model::{Change, FdbEntry, Kernel, LinkName, Mac, Neighbour, Netns, Route};
 use netfilter::pod_table::PodElements;
 use wireguard::{PeerChange, PublicKey, WireGuard};
 
-use crate::device::{self, WIREGUARD};
+use crate::device::{self, WIREGUARD_DEVICE};
 use crate::node::Mode;
 use crate::peer::{Path, Peer};
 
@@ -25,14 +25,14 @@ const UNREACHABLE_METRIC: u32 = METRIC + 1;
 pub(crate) const NO_LINK: u32 = 0;
 
 /// Whether cnm has created this route of the main table. cnm recognises its routes by their metric.
-fn is_own(route: &Route) -> bool {
+fn is_cnm_route(route: &Route) -> bool {
     let own_metric = if route.link == NO_LINK { UNREACHABLE_METRIC } else { METRIC };
     route.priority == own_metric
 }
 
 /// Whether `route` belongs to another program, and wins against cnm's route to `pod_cidr`.
 pub(crate) fn overrides_pod_route(route: &Route, pod_cidr: IpNet) -> bool {
-    if is_own(route) || !pod_cidr.contains(&route.dst) {
+    if is_cnm_route(route) || !pod_cidr.contains(&route.dst) {
         return false;
     }
     let is_more_specific = route.dst != pod_cidr;
@@ -159,7 +159,7 @@ impl Entries {
 
     /// Picks cnm's routes from the routes of the main table.
     pub(crate) fn from_routes(main_routes: &[Route]) -> Self {
-        let routes = main_routes.iter().filter(|route| is_own(route)).map(PodRoute::from_kernel);
+        let routes = main_routes.iter().filter(|route| is_cnm_route(route)).map(PodRoute::from_kernel);
         Self { routes: routes.collect(), ..Self::default() }
     }
 
@@ -168,7 +168,7 @@ impl Entries {
     pub(crate) fn read(kernel: &mut Linux, links: Links, main_routes: &[Route]) -> anyhow::Result<Self> {
         let mut entries = Self::from_routes(main_routes);
         if links.mode == Mode::Wireguard {
-            for (key, peer) in WireGuard::open()?.read(WIREGUARD)?.peers {
+            for (key, peer) in WireGuard::open()?.read(WIREGUARD_DEVICE)?.peers {
                 let peer = WireguardPeer { endpoint: peer.endpoint, allowed_ips: peer.addresses };
                 entries.wireguard_peers.insert(key, peer);
             }
@@ -186,7 +186,7 @@ impl Entries {
     pub(crate) fn replace(&self, kernel: &mut Linux, tunnel: u32, new: &Self) -> anyhow::Result<usize> {
         let peer_changes = self.plan_wireguard_changes(new);
         if !peer_changes.is_empty() {
-            WireGuard::open()?.change_peers(WIREGUARD, &peer_changes)?;
+            WireGuard::open()?.change_peers(WIREGUARD_DEVICE, &peer_changes)?;
         }
         let routing_changes = device::apply(kernel, &self.plan_routing_changes(tunnel, new))?;
         Ok(peer_changes.len() + routing_changes)

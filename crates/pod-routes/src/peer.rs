@@ -46,7 +46,7 @@ pub struct Peer {
 }
 
 /// Derives the MAC address of a node's VXLAN device from the node's name.
-pub(crate) fn mac_of(node: &str) -> Mac {
+pub(crate) fn vxlan_mac(node: &str) -> Mac {
     // Use the first six bytes of the name's hash.
     let [octets @ .., _, _] = u64::from_str_radix(&OwnerTag::short_hash(node), 16).unwrap_or_default().to_be_bytes();
     Mac::local(octets)
@@ -94,7 +94,7 @@ impl Peer {
             routes,
             reported_address,
             port: remote_advertisement.tunnel_port(),
-            mac: mac_of(name),
+            mac: vxlan_mac(name),
             public_key: remote_advertisement.public_key,
             obstacle,
         })
@@ -250,6 +250,6 @@ mod tests {
     /// Nodes compute each other's MAC addresses, so all versions of cnm must get the same result.
     #[test]
     fn the_mac_address_of_a_node_never_changes() {
-        assert_eq!(mac_of("node1").to_string(), "7a:ae:6d:b0:92:1b");
+        assert_eq!(vxlan_mac("node1").to_string(), "7a:ae:6d:b0:92:1b");
     }
 }

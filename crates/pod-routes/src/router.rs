@@ -22,10 +22,10 @@ use serde_json::Value;
 use system::log;
 
 use crate::configuration::configuration;
-use crate::device::{self, Uplink, VNI, VXLAN, WIREGUARD};
+use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::entries::{Entries, Links, NO_LINK};
 use crate::node::{Advertisement, Mode, Node, Nodes};
-use crate::peer::{Path, Peer, mac_of};
+use crate::peer::{Path, Peer, vxlan_mac};
 use crate::underlay::{PodCidrOverlap, Underlay};
 use crate::{accept, obstacles, pod_subnets, status};
 
@@ -98,7 +98,7 @@ pub struct Wiring {
     /// The subnets of all pods of the cluster.
     pod_subnets: Vec<IpNet>,
     links: Links,
-    summary: Summary,
+    firewall_inputs: FirewallInputs,
 }
 
 impl Wiring {
@@ -116,25 +116,26 @@ impl Wiring {
 
 /// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
 #[derive(Debug, PartialEq)]
-struct Summary {
+struct FirewallInputs {
     /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
     /// set and rule.
     direct_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     has_tunnel: bool,
     /// The subnets that cover all pods, for accept rules in other firewalls.
-    accepted: Vec<IpNet>,
+    accepted_subnets: Vec<IpNet>,
 }
 
-impl Summary {
-    fn of(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
+impl FirewallInputs {
+    fn new(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
         let routes = || peers.values().flat_map(|peer| &peer.routes);
         let mut direct_masks = BTreeSet::new();
         for (subnet, _) in routes().filter(|(_, path)| matches!(path, Path::Direct(_))) {
             direct_masks.insert(IpNet::new_assert(subnet.netmask(), subnet.prefix_len()));
         }
-        let accepted = accept::cover(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
-        Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted }
+        let accepted_subnets =
+            accept::aggregate(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
+        Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted_subnets }
     }
 }
 
@@ -247,7 +248,7 @@ impl Router {
         if let Some(peer) = new_peer {
             wiring.peers.insert(name.to_owned(), peer);
         }
-        if wiring.summary != Summary::of(&local.pod_cidrs, &wiring.peers) {
+        if wiring.firewall_inputs != FirewallInputs::new(&local.pod_cidrs, &wiring.peers) {
             return Ok(Update::NeedsFullSync);
         }
 
@@ -263,8 +264,8 @@ impl Router {
     /// If this node cannot have pods, for example because it has no `podCIDR`, or because of a [`PodCidrOverlap`].
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
-        let local = this_node(&self.nodes, &self.settings.node)?.clone();
-        let mac = mac_of(&self.settings.node);
+        let local = find_usable_node(&self.nodes, &self.settings.node)?.clone();
+        let mac = vxlan_mac(&self.settings.node);
         let kernel = &mut Linux::open(None)?;
 
         let assigned = kernel.all_addresses(Netns::Host)?;
@@ -304,18 +305,18 @@ impl Router {
 
         problems.extend(self.report_peers(&wiring, Family::of(address)));
         problems.extend(obstacles::invalid_tunnel_address(&local));
-        if mtu > largest_mtu && wiring.summary.has_tunnel {
+        if mtu > largest_mtu && wiring.firewall_inputs.has_tunnel {
             let msg = format!("packets of the MTU {mtu} do not fit into the tunnel, and are fragmented");
             problems.push(Problem::warning(msg, format!("set MTU to at most {largest_mtu} in cnm's DaemonSet")));
         }
         problems.extend(self.synchronize_entries(kernel, &wiring, &entries)?);
-        match accept::synchronize(kernel, &tunnel, &wiring.summary.accepted) {
+        match accept::synchronize(kernel, &tunnel, &wiring.firewall_inputs.accepted_subnets) {
             Ok(count) => self.changes += count,
             Err(error) => problems.push(Problem::warning(
                 format!(
                     "cannot update cnm's accept rules; a firewall that drops by default may cut pods off: {error:#}"
                 ),
-                format!("let the firewall forward packets from and to {:?}", wiring.summary.accepted),
+                format!("let the firewall forward packets from and to {:?}", wiring.firewall_inputs.accepted_subnets),
             )),
         }
 
@@ -352,7 +353,7 @@ impl Router {
             // use the same subnet.
             Mode::Direct if is_behind_nat => {}
             Mode::Direct => advertisement.addresses.clone_from(&uplink.addresses),
-            Mode::Wireguard => advertisement.public_key = Some(device::public_key(self.settings.port())?),
+            Mode::Wireguard => advertisement.public_key = Some(device::configure_wireguard(self.settings.port())?),
             Mode::Vxlan | Mode::Overlay => {}
         }
 
@@ -365,7 +366,7 @@ impl Router {
             }
         }
 
-        let summary = Summary::of(&local.pod_cidrs, &peers);
+        let firewall_inputs = FirewallInputs::new(&local.pod_cidrs, &peers);
         let links = Links { mode, tunnel: tunnel.index, uplink: uplink.link.index };
         Ok(Wiring {
             pod_cidrs: local.pod_cidrs.clone(),
@@ -374,7 +375,7 @@ impl Router {
             peers,
             pod_subnets: self.pod_subnets.clone(),
             links,
-            summary,
+            firewall_inputs,
         })
     }
 
@@ -385,14 +386,14 @@ impl Router {
             uplink: uplink.link.name.clone(),
             port: self.settings.port(),
             vni: VNI,
-            is_used: wiring.summary.has_tunnel,
+            is_used: wiring.firewall_inputs.has_tunnel,
         };
         PodRules {
             pod_cidrs: local.pod_cidrs.clone(),
             tunnel: mode.device(),
             vxlan: (mode != Mode::Wireguard).then_some(vxlan),
             encrypted: if mode == Mode::Wireguard { wiring.pod_subnets.clone() } else { Vec::new() },
-            direct_masks: wiring.summary.direct_masks.clone(),
+            direct_masks: wiring.firewall_inputs.direct_masks.clone(),
             unmasqueraded: self.settings.unmasqueraded.clone(),
         }
     }
@@ -433,7 +434,7 @@ impl Router {
 }
 
 /// Looks this node up, and checks that it has an address and a `podCIDR`.
-fn this_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
+fn find_usable_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node> {
     let this = nodes.get(name).with_context(|| format!("node {name} is not in the API; restart its kubelet"))?;
     ensure!(
         !this.pod_cidrs.is_empty(),
@@ -479,14 +480,14 @@ fn check_pod_cidrs(
 /// Whether a [`Router`] has created its tunnel since the boot.
 pub fn has_tunnel() -> anyhow::Result<bool> {
     let kernel = &mut Linux::open(None)?;
-    Ok(device::find(kernel, VXLAN)?.is_some() || device::find(kernel, WIREGUARD)?.is_some())
+    Ok(device::find(kernel, VXLAN_DEVICE)?.is_some() || device::find(kernel, WIREGUARD_DEVICE)?.is_some())
 }
 
 /// Deletes everything that a [`Router`] has created, and the rules of NetworkPolicies. IP forwarding stays enabled.
 pub fn remove() -> anyhow::Result<()> {
     let kernel = &mut Linux::open(None)?;
-    device::delete(kernel, VXLAN)?;
-    device::delete(kernel, WIREGUARD)?;
+    device::delete(kernel, VXLAN_DEVICE)?;
+    device::delete(kernel, WIREGUARD_DEVICE)?;
     // Direct and `unreachable` routes outlive the tunnel device. Replacing them with an empty set deletes them.
     let main_routes = RoutingTable::open()?.main_routes()?;
     Entries::from_routes(&main_routes).replace(kernel, NO_LINK, &Entries::default())?;
