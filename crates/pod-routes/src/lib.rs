@@ -36,10 +36,12 @@ pub mod policies;
 mod router;
 pub mod status;
 mod underlay;
+mod wiring;
 
 pub use accept::accepted_subnet;
 pub use configuration::{NETWORK, configuration};
 pub use node::{Advertisement, Mode, Node, Nodes, OverlaySettings, TUNNEL_ADDRESS_ANNOTATION};
 pub use peer::{Path, Peer};
-pub use router::{Router, Settings, Update, Wiring, has_tunnel, remove};
+pub use router::{Router, Settings, Update, has_tunnel, remove};
 pub use underlay::PodCidrOverlap;
+pub use wiring::Wiring;

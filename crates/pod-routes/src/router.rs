@@ -8,7 +8,7 @@
 //! - Entries are the routes, neighbours, FDB entries and WireGuard peers that lead to other nodes.
 //! - An advertisement is the content of cnm's annotation on a Node, which says how to reach that node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use ipnet::IpNet;
@@ -21,12 +21,12 @@ use problem::{Problem, Severity};
 use serde_json::Value;
 use system::log;
 
-use crate::configuration::configuration;
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};
 use crate::entries::{Entries, Links, NO_LINK};
 use crate::node::{Advertisement, Mode, Node, Nodes};
-use crate::peer::{Path, Peer, vxlan_mac};
-use crate::underlay::{PodCidrOverlap, Underlay};
+use crate::peer::{Peer, vxlan_mac};
+use crate::underlay::{Underlay, check_pod_cidrs};
+use crate::wiring::{FirewallInputs, Wiring};
 use crate::{accept, obstacles, pod_subnets, status};
 
 /// The smallest MTU with which a link can have IPv6.
@@ -82,61 +82,6 @@ pub enum Update {
     Done,
     /// The change is not fully applied. The caller must call [`Router::synchronize`].
     NeedsFullSync,
-}
-
-/// How this node is connected to the cluster, as the router has configured it in the kernel.
-#[derive(Debug)]
-pub struct Wiring {
-    /// The `podCIDRs` of this node.
-    pub pod_cidrs: Vec<IpNet>,
-    /// The MTU of this node's pods.
-    pub mtu: u32,
-    /// The wanted content of cnm's annotation on this Node, from which other nodes learn how to reach it.
-    pub advertisement: Advertisement,
-    /// The other nodes with cnm, by name.
-    pub peers: BTreeMap<String, Peer>,
-    /// The subnets of all pods of the cluster.
-    pod_subnets: Vec<IpNet>,
-    links: Links,
-    firewall_inputs: FirewallInputs,
-}
-
-impl Wiring {
-    /// Returns this node's CNI configuration list.
-    ///
-    /// `unreachableSubnetsFile` makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts
-    /// before `cnm-kubernetes`, these routes keep its packets to other pods from taking the default route.
-    #[must_use]
-    pub fn configuration(&self) -> Value {
-        let mut list = configuration(&self.pod_cidrs, self.mtu);
-        list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
-        list
-    }
-}
-
-/// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
-#[derive(Debug, PartialEq)]
-struct FirewallInputs {
-    /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
-    /// set and rule.
-    direct_masks: BTreeSet<IpNet>,
-    /// Whether any peer is reached through the tunnel.
-    has_tunnel: bool,
-    /// The subnets that cover all pods, for accept rules in other firewalls.
-    accepted_subnets: Vec<IpNet>,
-}
-
-impl FirewallInputs {
-    fn new(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
-        let routes = || peers.values().flat_map(|peer| &peer.routes);
-        let mut direct_masks = BTreeSet::new();
-        for (subnet, _) in routes().filter(|(_, path)| matches!(path, Path::Direct(_))) {
-            direct_masks.insert(IpNet::new_assert(subnet.netmask(), subnet.prefix_len()));
-        }
-        let accepted_subnets =
-            accept::aggregate(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
-        Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted_subnets }
-    }
 }
 
 impl Router {
@@ -261,7 +206,8 @@ impl Router {
     /// cannot correct.
     ///
     /// # Errors
-    /// If this node cannot have pods, for example because it has no `podCIDR`, or because of a [`PodCidrOverlap`].
+    /// If this node cannot have pods, for example because it has no `podCIDR`, or because of a
+    /// [`crate::PodCidrOverlap`].
     pub fn synchronize(&mut self) -> anyhow::Result<Vec<Problem>> {
         self.wiring = None;
         let local = find_usable_node(&self.nodes, &self.settings.node)?.clone();
@@ -443,38 +389,6 @@ fn find_usable_node<'a>(nodes: &'a Nodes, name: &str) -> anyhow::Result<&'a Node
     );
     ensure!(!this.addresses.is_empty(), "node {name} has no InternalIP and no ExternalIP; set kubelet's --node-ip");
     Ok(this)
-}
-
-/// Checks whether a `podCIDR` of this node overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
-/// first address as the pods' gateway, and a router may already have that address.
-///
-/// If an overlapping `podCIDR` is already in use, returns a problem, so that running pods stay connected. If it is not
-/// in use yet, fails.
-fn check_pod_cidrs(
-    kernel: &mut Linux,
-    local: &Node,
-    underlay: &Underlay,
-    installed: &[IpNet],
-) -> anyhow::Result<Vec<Problem>> {
-    let mut problems = Vec::new();
-    for &pod_cidr in &local.pod_cidrs {
-        let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
-        let overlap = PodCidrOverlap { pod_cidr, network };
-        // COMPAT(0.3.0): that release accepted a podCIDR inside a larger LAN subnet, and such clusters work. A warning
-        // is enough if both of these hold:
-        // - The node's CNI configuration already has this podCIDR.
-        // - The podCIDR contains no address or subnet of the underlay.
-        if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
-            problems.push(overlap.to_warning());
-            continue;
-        }
-        // The `podCIDR` is in use if the tunnel device already has the pods' gateway address.
-        if !device::has_gateway(kernel, pod_cidr)? {
-            return Err(overlap.into());
-        }
-        problems.push(overlap.to_problem());
-    }
-    Ok(problems)
 }
 
 /// Whether a [`Router`] has created its tunnel since the boot.

@@ -8,10 +8,12 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use linux::Linux;
 use model::Route;
 use model::interface::first_address;
 use problem::Problem;
 
+use crate::device;
 use crate::node::{Node, Nodes};
 
 const ADVICE: &str = "give the cluster a --cluster-cidr (kubeadm init --pod-network-cidr) outside the nodes' networks";
@@ -31,13 +33,13 @@ impl PodCidrOverlap {
 
     /// Returns the warning for a `podCIDR` that lies inside a larger LAN. cnm accepts such a `podCIDR` if the node
     /// already uses it.
-    pub(crate) fn to_warning(&self) -> Problem {
+    fn to_warning(&self) -> Problem {
         Problem::warning(self.message(), "give no machine in that network an address within --cluster-cidr")
     }
 
     /// Returns the error for a `podCIDR` that is in use although it overlaps the nodes' network. cnm keeps the
     /// `podCIDR` until the next boot, so that running pods stay connected.
-    pub(crate) fn to_problem(&self) -> Problem {
+    fn to_problem(&self) -> Problem {
         Problem::error(format!("{}; cnm will refuse the podCIDR after a reboot", self.message()), ADVICE)
     }
 }
@@ -91,4 +93,36 @@ impl Underlay {
     pub(crate) fn find_overlap(&self, subnet: IpNet) -> Option<IpNet> {
         self.networks.iter().copied().find(|network| network.contains(&subnet)).or_else(|| self.find_within(subnet))
     }
+}
+
+/// Checks whether a `podCIDR` of this node overlaps the nodes' own network (`underlay`). The node takes the `podCIDR`'s
+/// first address as the pods' gateway, and a router may already have that address.
+///
+/// If an overlapping `podCIDR` is already in use, returns a problem, so that running pods stay connected. If it is not
+/// in use yet, fails.
+pub(crate) fn check_pod_cidrs(
+    kernel: &mut Linux,
+    local: &Node,
+    underlay: &Underlay,
+    installed: &[IpNet],
+) -> anyhow::Result<Vec<Problem>> {
+    let mut problems = Vec::new();
+    for &pod_cidr in &local.pod_cidrs {
+        let Some(network) = underlay.find_overlap(pod_cidr) else { continue };
+        let overlap = PodCidrOverlap { pod_cidr, network };
+        // COMPAT(0.3.0): that release accepted a podCIDR inside a larger LAN subnet, and such clusters work. A warning
+        // is enough if both of these hold:
+        // - The node's CNI configuration already has this podCIDR.
+        // - The podCIDR contains no address or subnet of the underlay.
+        if installed.contains(&pod_cidr) && underlay.find_within(pod_cidr).is_none() {
+            problems.push(overlap.to_warning());
+            continue;
+        }
+        // The `podCIDR` is in use if the tunnel device already has the pods' gateway address.
+        if !device::has_gateway(kernel, pod_cidr)? {
+            return Err(overlap.into());
+        }
+        problems.push(overlap.to_problem());
+    }
+    Ok(problems)
 }

@@ -3,21 +3,25 @@
 //! The plugin asks for this decision with an `AdmitRequest`. A claim is a host's reservation of host subnets: the
 //! ranges of an overlay's subnet from which only that host assigns addresses.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use agent_protocol::{AdmitRequest, HostSubnets};
 use ipnet::IpNet;
 use system::message::short_list;
+use tracing::debug;
 
+use super::Cluster;
 use super::members::Members;
 use super::problems::{duplicate_vtep_problem, find_host_inside_subnet};
 use super::records::{KnownHost, Member};
 use super::subnets::claims::{Claims, Exhausted};
 use super::subnets::usage::Usage;
+use crate::networks::LocalNetwork;
 use crate::problem::{Problem, network_problem};
 
 /// How long the agent may delay its response to ADD. The plugin gives up after five seconds.
-pub(super) const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest time that a heartbeat may travel while other hosts relay it. So a heartbeat that arrives this long after
 /// an ADD's request was sent after that request, and proves that its host was still alive.
 const RELAY_TIME: Duration = Duration::from_millis(1300);
@@ -35,9 +39,78 @@ pub enum Admission {
     Accepted(Option<HostSubnets>),
 }
 
+impl Cluster {
+    /// Checks whether this host can take part in a network, and claims host subnets if `request.claim` is set, as it is
+    /// for ADD. `waited` is the age of the request.
+    pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
+        if let Err(problem) = check_network(request, &self.members, &self.claims) {
+            return Admission::Refused(problem);
+        }
+        if request.claim && !self.subscribe_before_add(request).await && waited < ADMISSION_TIMEOUT {
+            return Admission::Pending;
+        }
+        if let Some(admission) = find_address_conflict(request, &self.members, waited) {
+            return admission;
+        }
+
+        if request.claim {
+            let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+            match self.claims.claim(request, &usage, &self.members.competition()) {
+                Ok(true) => self.advertise_admitted(request.vni),
+                Ok(false) => {}
+                Err(exhausted) => return refuse_exhausted(request, &self.members, exhausted),
+            }
+        }
+
+        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+        let admission = decide(request, &self.members, &self.claims, &usage, waited);
+        // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
+        if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
+            self.subscriptions.note_admission(request.vni);
+        }
+        admission
+    }
+
+    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
+    async fn subscribe_before_add(&mut self, request: &AdmitRequest) -> bool {
+        let AdmitRequest { vni, definition, local, .. } = request;
+        if !self.subscriptions.networks.contains_key(vni) {
+            let definition = definition.clone();
+            let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
+            if let Err(error) = self.subscriptions.subscribe(*vni, network, &self.members).await {
+                debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
+            }
+            self.schedule.wake.notify_one();
+        }
+        self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
+    }
+
+    /// Starts to claim host subnets before a network's first ADD, which would otherwise wait a second for the claim.
+    pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
+        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
+        // Ignore the error that no host subnet is free: the first ADD reports it.
+        if self.claims.claim(request, &usage, &self.members.competition()) == Ok(true) {
+            self.advertise_claims();
+        }
+    }
+
+    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether the
+    /// network has such containers.
+    pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
+        let network = self.subscriptions.networks.get(&request.vni);
+        let is_needed = self.claims.get(request.vni).is_none_or(|claim| claim.subnets.is_empty())
+            && network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()))
+            && check_network(request, &self.members, &self.claims).is_ok();
+        if is_needed {
+            self.claim_in_advance(request);
+        }
+        is_needed
+    }
+}
+
 /// Checks that no other host uses this host's tunnel address or configured address ranges. Unless the container is
 /// already connected, the network must also agree with the cluster's definition (`decision`).
-pub(super) fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
+fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> Result<(), Problem> {
     let AdmitRequest { vni, definition, local, .. } = request;
     let decision = members.decide(&definition.name);
     if !request.connected {
@@ -88,7 +161,7 @@ fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -
 
 /// Returns `None` unless an endpoint on another host has a requested static address. That host may have just failed, so
 /// the request is pending at first. A new heartbeat or the timeout leads to a refusal.
-pub(super) fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Duration) -> Option<Admission> {
+fn find_address_conflict(request: &AdmitRequest, members: &Members, waited: Duration) -> Option<Admission> {
     for address in &request.requested {
         for host in members.other_machines() {
             let mut endpoints = host.endpoints_in(request.vni).map(|(_, endpoint)| endpoint);
@@ -108,7 +181,7 @@ pub(super) fn find_address_conflict(request: &AdmitRequest, members: &Members, w
 
 /// Decides on the plugin's `request` after this host has claimed its host subnets. An ADD is pending until this host
 /// has a usable host subnet with a free address.
-pub(super) fn decide(
+fn decide(
     request: &AdmitRequest,
     members: &Members,
     claims: &Claims,
@@ -131,7 +204,7 @@ pub(super) fn decide(
 }
 
 /// Refuses a request because no host subnet is free, and names the hosts that are down but still hold host subnets.
-pub(super) fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
+fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet): Exhausted) -> Admission {
     let mut what = format!("other hosts have taken all host subnets of {subnet}");
     let mut advice = "create the network with a larger subnet and smaller host subnets on all hosts: \
                       --subnet 10.128.0.0/14 -o hostPrefix=26"

@@ -26,20 +26,18 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
-use agent_protocol::{AdmitRequest, HostSubnets};
+use agent_protocol::HostSubnets;
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::info;
 
 use crate::clock::unix_time;
 use crate::config::Config;
 use crate::host::{HostId, OwnAddresses};
-use crate::networks::{EndpointChanges, IngressNetworks, LocalNetwork, LocalNetworks, RemoteNetworks, Vni};
+use crate::networks::{EndpointChanges, IngressNetworks, LocalNetworks, RemoteNetworks, Vni};
 use crate::problem::{Problem, network_problem};
 use crate::transport::{Datagrams, Sockets};
 use crate::wireguard::{Tunnel, TunnelHost};
-use admission::ADMISSION_TIMEOUT;
 pub use admission::Admission;
 pub use catalog::Catalog;
 use gossip::schedule::{CHECK_INTERVAL, REMEMBER_INTERVAL, Schedule};
@@ -271,76 +269,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks whether this host can take part in a network, and claims host subnets if `request.claim` is set, as it is
-    /// for ADD. `waited` is the age of the request.
-    pub async fn admit(&mut self, request: &AdmitRequest, waited: Duration) -> Admission {
-        if let Err(problem) = admission::check_network(request, &self.members, &self.claims) {
-            return Admission::Refused(problem);
-        }
-        if request.claim && !self.subscribe_before_add(request).await && waited < ADMISSION_TIMEOUT {
-            return Admission::Pending;
-        }
-        if let Some(admission) = admission::find_address_conflict(request, &self.members, waited) {
-            return admission;
-        }
-
-        if request.claim {
-            let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
-            match self.claims.claim(request, &usage, &self.members.competition()) {
-                Ok(true) => self.advertise_admitted(request.vni),
-                Ok(false) => {}
-                Err(exhausted) => return admission::refuse_exhausted(request, &self.members, exhausted),
-            }
-        }
-
-        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
-        let admission = admission::decide(request, &self.members, &self.claims, &usage, waited);
-        // IPAM is about to assign a free address. Count that address as used until the container appears in the kernel.
-        if request.claim && request.requested.is_empty() && matches!(admission, Admission::Accepted(Some(_))) {
-            self.subscriptions.note_admission(request.vni);
-        }
-        admission
-    }
-
-    /// Subscribes to a network's endpoints before this host has a container in it. Returns whether they have arrived.
-    async fn subscribe_before_add(&mut self, request: &AdmitRequest) -> bool {
-        let AdmitRequest { vni, definition, local, .. } = request;
-        if !self.subscriptions.networks.contains_key(vni) {
-            let definition = definition.clone();
-            let network = LocalNetwork { definition, is_internal: false, vtep: *local, endpoints: BTreeMap::new() };
-            if let Err(error) = self.subscriptions.subscribe(*vni, network, &self.members).await {
-                debug!("cannot ask for the endpoints of VNI {vni}: {error:#}");
-            }
-            self.schedule.wake.notify_one();
-        }
-        self.subscriptions.networks.get(vni).is_none_or(|network| network.has_joined)
-    }
-
-    /// Starts to claim host subnets before a network's first ADD, which would otherwise wait a second for the claim.
-    pub fn claim_in_advance(&mut self, request: &AdmitRequest) {
-        let usage = self.subscriptions.usage(request.vni, &self.members, &self.view);
-        // Ignore the error that no host subnet is free: the first ADD reports it.
-        if self.claims.claim(request, &usage, &self.members.competition()) == Ok(true) {
-            self.advertise_claims();
-        }
-    }
-
     /// Whether this host's networks have been read from the kernel and passed to [`Cluster::publish`].
     pub(crate) const fn is_published(&self) -> bool {
         self.subscriptions.is_published
-    }
-
-    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether the
-    /// network has such containers.
-    pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
-        let network = self.subscriptions.networks.get(&request.vni);
-        let is_needed = self.claims.get(request.vni).is_none_or(|claim| claim.subnets.is_empty())
-            && network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()))
-            && admission::check_network(request, &self.members, &self.claims).is_ok();
-        if is_needed {
-            self.claim_in_advance(request);
-        }
-        is_needed
     }
 
     /// Releases this host's claim in a network, after the network was removed here.

@@ -1,0 +1,68 @@
+//! Describes how this node is connected to the cluster: its peers, its CNI configuration, and what its firewall rules
+//! depend on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use serde_json::Value;
+
+use crate::configuration::configuration;
+use crate::entries::Links;
+use crate::node::Advertisement;
+use crate::peer::{Path, Peer};
+use crate::{accept, pod_subnets};
+
+/// How this node is connected to the cluster, as the router has configured it in the kernel.
+#[derive(Debug)]
+pub struct Wiring {
+    /// The `podCIDRs` of this node.
+    pub pod_cidrs: Vec<IpNet>,
+    /// The MTU of this node's pods.
+    pub mtu: u32,
+    /// The wanted content of cnm's annotation on this Node, from which other nodes learn how to reach it.
+    pub advertisement: Advertisement,
+    /// The other nodes with cnm, by name.
+    pub peers: BTreeMap<String, Peer>,
+    /// The subnets of all pods of the cluster.
+    pub(crate) pod_subnets: Vec<IpNet>,
+    pub(crate) links: Links,
+    pub(crate) firewall_inputs: FirewallInputs,
+}
+
+impl Wiring {
+    /// Returns this node's CNI configuration list.
+    ///
+    /// `unreachableSubnetsFile` makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts
+    /// before `cnm-kubernetes`, these routes keep its packets to other pods from taking the default route.
+    #[must_use]
+    pub fn configuration(&self) -> Value {
+        let mut list = configuration(&self.pod_cidrs, self.mtu);
+        list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
+        list
+    }
+}
+
+/// The properties of the other nodes on which the firewall rules depend. If they change, the rules must be rewritten.
+#[derive(Debug, PartialEq)]
+pub(crate) struct FirewallInputs {
+    /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
+    /// set and rule.
+    pub(crate) direct_masks: BTreeSet<IpNet>,
+    /// Whether any peer is reached through the tunnel.
+    pub(crate) has_tunnel: bool,
+    /// The subnets that cover all pods, for accept rules in other firewalls.
+    pub(crate) accepted_subnets: Vec<IpNet>,
+}
+
+impl FirewallInputs {
+    pub(crate) fn new(local_pod_cidrs: &[IpNet], peers: &BTreeMap<String, Peer>) -> Self {
+        let routes = || peers.values().flat_map(|peer| &peer.routes);
+        let mut direct_masks = BTreeSet::new();
+        for (subnet, _) in routes().filter(|(_, path)| matches!(path, Path::Direct(_))) {
+            direct_masks.insert(IpNet::new_assert(subnet.netmask(), subnet.prefix_len()));
+        }
+        let accepted_subnets =
+            accept::aggregate(local_pod_cidrs.iter().copied().chain(routes().map(|(subnet, _)| *subnet)));
+        Self { direct_masks, has_tunnel: routes().any(|(_, path)| *path == Path::Tunnel), accepted_subnets }
+    }
+}
