@@ -13,10 +13,11 @@ use model::configuration::{container_name, is_deleting};
 use model::{Context, ControlPlane, LinkKind, LinkName, Mac, Route, Vxlan};
 
 use crate::agent::{LocalSettings, Response, tunnel_address};
+use crate::errors::kernel_error;
 use crate::peers::Peers;
 use crate::port::check_port;
 use crate::subnet::{Division, Subnets};
-use crate::underlay::{Underlay, UnderlayConf, kernel_error};
+use crate::underlay::{Underlay, UnderlayConf};
 
 /// The UDP port that IANA has assigned to VXLAN.
 const DEFAULT_PORT: u16 = 4789;

@@ -8,6 +8,8 @@
 
 mod agent;
 mod conf;
+mod errors;
+mod peer_routes;
 mod peers;
 mod port;
 mod subnet;

@@ -5,7 +5,7 @@ use std::path::Path;
 use cni::{Code, Error, Request};
 use model::{Context, Link, LinkKind, Vxlan};
 
-use crate::underlay::kernel_error;
+use crate::errors::kernel_error;
 
 /// Checks that no other device or program blocks the overlay's UDP port or VNI, which would keep the VXLAN device from
 /// being created or brought up. Ordinary VXLAN devices with different VNIs can share a port.

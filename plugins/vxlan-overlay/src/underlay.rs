@@ -3,19 +3,18 @@
 //! The *underlay* is the network between the hosts. The *tunnel address* (`local`) is this host's address in the
 //! underlay, and the *peers* are the hosts that the configuration lists.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use agent_protocol::LocalSource;
 use cni::json::Node;
-use cni::{Code, Command, Error, Request};
+use cni::{Command, Error, Request};
 use ipnet::IpNet;
-use model::{
-    Context, ENCRYPTED_UNDERLAY, Family, Host, KernelError, KernelFeature, Link, LinkKind, LinkName, Netns, RouteLookup,
-};
+use model::{Context, ENCRYPTED_UNDERLAY, Family, Host, KernelFeature, Link, LinkKind, LinkName, Netns};
 
 use crate::agent::advise_cluster_setup;
+use crate::errors::{kernel_error, not_found, not_found_code};
+use crate::peer_routes::{is_local, look_up_routes, path_mtu};
 use crate::peers::{Peers, is_set};
 
 /// How this host sends VXLAN packets to the other hosts.
@@ -314,65 +313,6 @@ fn first_address(host: &dyn Host, device: &Link, family: Option<Family>) -> Resu
     Ok(addresses.first().map(|net| net.addr()))
 }
 
-/// Looks up the route to each of the other hosts.
-fn look_up_routes(host: &dyn Host, peers: &Peers) -> Result<BTreeMap<IpAddr, Option<RouteLookup>>, Error> {
-    let mut routes = BTreeMap::new();
-    for peer in peers.hosts().into_iter().filter(|peer| !peer.is_multicast()) {
-        if let Entry::Vacant(vacant) = routes.entry(peer) {
-            vacant.insert(host.route_to(peer).map_err(kernel_error)?);
-        }
-    }
-    Ok(routes)
-}
-
-fn is_local(route: &Option<RouteLookup>) -> bool {
-    route.as_ref().is_some_and(|route| route.local)
-}
-
-/// Returns the smallest MTU on the routes to all peers. A route without an MTU of its own has the MTU of its outgoing
-/// interfaces.
-///
-/// A peer without a route is an error for CHECK and `cnm status`. ADD ignores it, since the peer may be reachable
-/// later.
-fn path_mtu(
-    request: &Request,
-    host: &dyn Host,
-    routes: &BTreeMap<IpAddr, Option<RouteLookup>>,
-) -> Result<Option<u32>, Error> {
-    let mut smallest = None;
-    // Most peers are reached through the same interface, so look up each interface once.
-    let mut by_link: BTreeMap<u32, Option<u32>> = BTreeMap::new();
-    for (peer, route) in routes.iter().filter(|(_, route)| !is_local(route)) {
-        let Some(route) = route else {
-            let text = format!("peers: this host has no route to {peer}");
-            let advice = "add a route to that host, or correct its address in peers";
-            match request.command {
-                Command::Check => return Err(Error::new(CHECK_FAILED, text).with_details(advice)),
-                Command::Status if request.asks_for_all_problems() => {
-                    return Err(Error::new(Code::LimitedConnectivity, text).with_details(advice));
-                }
-                Command::Add | Command::Del | Command::Gc | Command::Status | Command::Version => continue,
-            }
-        };
-
-        let mut route_mtu = Some(route.mtu).filter(|&mtu| mtu != 0);
-        if route_mtu.is_none() {
-            for link in std::iter::once(&route.link).chain(&route.others) {
-                let mtu = match by_link.entry(*link) {
-                    Entry::Occupied(occupied) => *occupied.get(),
-                    Entry::Vacant(vacant) => {
-                        let link = host.link(&LinkName::Index(*link)).map_err(kernel_error)?;
-                        *vacant.insert(link.map(|link| link.mtu))
-                    }
-                };
-                route_mtu = route_mtu.into_iter().chain(mtu).min();
-            }
-        }
-        smallest = smallest.into_iter().chain(route_mtu).min();
-    }
-    Ok(smallest)
-}
-
 /// Returns whether the link is of a kind that VPNs use.
 fn is_vpn(link: &Link) -> bool {
     ["wireguard", "tun", "ovpn", "ovpn-dco", "xfrm", "vti", "vti6"].contains(&link.kind.name())
@@ -405,28 +345,4 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
 /// Returns whether the interface can send packets to other hosts. `lo` and dummy devices cannot.
 fn reaches_other_hosts(link: &Link) -> bool {
     link.kind != LinkKind::Dummy && link.name != "lo"
-}
-
-/// The CNI error code with which CHECK reports that the host's state does not match the configuration. The crate
-/// `lifecycle` uses the same code.
-const CHECK_FAILED: Code = Code::Other(100);
-
-/// Returns the error code for a missing interface or address. ADD gets "try again", because either can appear later.
-const fn not_found_code(command: Command) -> Code {
-    match command {
-        Command::Status => Code::NotAvailable,
-        Command::Check => CHECK_FAILED,
-        Command::Add | Command::Del | Command::Gc | Command::Version => Code::TryAgain,
-    }
-}
-
-/// Returns the error for an underlay interface or address that this host does not have.
-fn not_found(command: Command, text: &str) -> Error {
-    Error::new(not_found_code(command), text).with_details(
-        "set underlay to the interface or address by which the other hosts reach this one; `ip address show` lists them",
-    )
-}
-
-pub(crate) fn kernel_error(error: KernelError) -> Error {
-    Error::internal(error.to_string())
 }

@@ -1,0 +1,28 @@
+//! Errors for an underlay, the network between the hosts, that is missing or cannot be looked up.
+
+use cni::{Code, Command, Error};
+use model::KernelError;
+
+/// The CNI error code with which CHECK reports that the host's state does not match the configuration. The crate
+/// `lifecycle` uses the same code.
+pub(crate) const CHECK_FAILED: Code = Code::Other(100);
+
+/// Returns the error code for a missing interface or address. ADD gets "try again", because either can appear later.
+pub(crate) const fn not_found_code(command: Command) -> Code {
+    match command {
+        Command::Status => Code::NotAvailable,
+        Command::Check => CHECK_FAILED,
+        Command::Add | Command::Del | Command::Gc | Command::Version => Code::TryAgain,
+    }
+}
+
+/// Returns the error for an underlay interface or address that this host does not have.
+pub(crate) fn not_found(command: Command, text: &str) -> Error {
+    Error::new(not_found_code(command), text).with_details(
+        "set underlay to the interface or address by which the other hosts reach this one; `ip address show` lists them",
+    )
+}
+
+pub(crate) fn kernel_error(error: KernelError) -> Error {
+    Error::internal(error.to_string())
+}
