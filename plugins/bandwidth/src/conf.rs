@@ -6,10 +6,10 @@ use ipnet::IpNet;
 use model::configuration::is_deleting;
 use model::{LimitedTraffic, RateLimit};
 
-const INGRESS: [&str; 2] = ["ingressRate", "ingressBurst"];
-const EGRESS: [&str; 2] = ["egressRate", "egressBurst"];
-const UNSHAPED: &str = "unshapedSubnets";
-const SHAPED: &str = "shapedSubnets";
+const INGRESS_KEYS: [&str; 2] = ["ingressRate", "ingressBurst"];
+const EGRESS_KEYS: [&str; 2] = ["egressRate", "egressBurst"];
+const UNSHAPED_KEY: &str = "unshapedSubnets";
+const SHAPED_KEY: &str = "shapedSubnets";
 
 /// The plugin `bandwidth`, with its parsed and validated configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,11 +31,11 @@ pub(crate) fn parse(request: &Request) -> Result<Limiter, Error> {
     let runtime = request.runtime_config()?.map(|runtime| runtime.object("bandwidth")).transpose()?.flatten();
     // If the configuration sets any rate or burst, all rates and bursts in `runtimeConfig` are ignored. The same rule
     // applies to the lists of subnets.
-    let rates = select_source(&conf, runtime.as_ref(), &[INGRESS, EGRESS].concat())?;
+    let rates = select_source(&conf, runtime.as_ref(), &[INGRESS_KEYS, EGRESS_KEYS].concat())?;
     Ok(Limiter {
-        ingress: parse_limit(rates, INGRESS)?,
-        egress: parse_limit(rates, EGRESS)?,
-        limited: parse_subnets(select_source(&conf, runtime.as_ref(), &[UNSHAPED, SHAPED])?)?,
+        ingress: parse_limit(rates, INGRESS_KEYS)?,
+        egress: parse_limit(rates, EGRESS_KEYS)?,
+        limited: parse_limited_traffic(select_source(&conf, runtime.as_ref(), &[UNSHAPED_KEY, SHAPED_KEY])?)?,
     })
 }
 
@@ -91,15 +91,20 @@ fn parse_bits(node: &Node<'_>, key: &str) -> Result<u64, Error> {
     }
 }
 
-fn parse_subnets(node: &Node<'_>) -> Result<LimitedTraffic, Error> {
-    let subnets = |key: &str| -> Result<Vec<IpNet>, Error> { node.list(key)?.iter().map(Node::as_cidr).collect() };
-    let trunc = |subnets: Vec<IpNet>| subnets.iter().map(IpNet::trunc).collect();
-    match (subnets(UNSHAPED)?, subnets(SHAPED)?) {
-        (except, only) if except.is_empty() && only.is_empty() => Ok(LimitedTraffic::All),
-        (except, only) if only.is_empty() => Ok(LimitedTraffic::Except(trunc(except))),
-        (except, only) if except.is_empty() => Ok(LimitedTraffic::Only(trunc(only))),
+/// Parses the list of subnets at `key`, and clears their host bits.
+fn parse_subnet_list(node: &Node<'_>, key: &str) -> Result<Vec<IpNet>, Error> {
+    node.list(key)?.iter().map(|entry| Ok(entry.as_cidr()?.trunc())).collect()
+}
+
+fn parse_limited_traffic(node: &Node<'_>) -> Result<LimitedTraffic, Error> {
+    let unshaped = parse_subnet_list(node, UNSHAPED_KEY)?;
+    let shaped = parse_subnet_list(node, SHAPED_KEY)?;
+    match (&unshaped[..], &shaped[..]) {
+        ([], []) => Ok(LimitedTraffic::All),
+        (_, []) => Ok(LimitedTraffic::Except(unshaped)),
+        ([], _) => Ok(LimitedTraffic::Only(shaped)),
         _ => Err(node.key_error(
-            UNSHAPED,
+            UNSHAPED_KEY,
             "unshapedSubnets and shapedSubnets cannot be both specified, one of them should be discarded",
         )),
     }

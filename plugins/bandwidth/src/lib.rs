@@ -60,18 +60,18 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
         let Self { ingress, egress, limited } = self;
         // If the configuration has no limits, the runtime passes them with each ADD. STATUS cannot know these limits,
         // so require the kernel features for both directions.
-        let by_runtime = ingress.is_none() && egress.is_none();
-        let by_subnet = *limited != LimitedTraffic::All;
-        let mut needs = vec![if by_subnet { KernelFeature::Htb } else { KernelFeature::Tbf }];
-        if by_runtime || egress.is_some() {
-            needs.extend([KernelFeature::Ifb, KernelFeature::Ingress, KernelFeature::U32, KernelFeature::Mirred]);
-        } else if by_subnet {
-            needs.push(KernelFeature::U32);
+        let runtime_passes_limits = ingress.is_none() && egress.is_none();
+        let filters_by_subnet = *limited != LimitedTraffic::All;
+        let mut features = vec![if filters_by_subnet { KernelFeature::Htb } else { KernelFeature::Tbf }];
+        if runtime_passes_limits || egress.is_some() {
+            features.extend([KernelFeature::Ifb, KernelFeature::Ingress, KernelFeature::U32, KernelFeature::Mirred]);
+        } else if filters_by_subnet {
+            features.push(KernelFeature::U32);
         }
-        let needs = Need::KernelFeatures(needs);
+        let need = Need::KernelFeatures(features);
         // If the runtime passes the limits, containers without limits can start even if a kernel feature is missing.
         // `ForSome` then makes STATUS report code 51 (limited connectivity) instead of 50 (not available).
-        vec![if by_runtime { Need::ForSome(Box::new(needs)) } else { needs }]
+        vec![if runtime_passes_limits { Need::ForSome(Box::new(need)) } else { need }]
     }
 
     fn cleanups(&self, _owner: &Owner) -> Vec<Cleanup> {

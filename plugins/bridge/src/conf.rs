@@ -94,11 +94,11 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Parses and checks a configuration. `bridge` is the name of the bridge if the configuration has none.
+    /// Parses and checks a configuration.
     ///
     /// # Errors
     /// As [`Driver::parse`](model::Driver::parse).
-    pub fn named(request: &Request, context: &Context<'_>, bridge: &str) -> Result<Self, Error> {
+    pub fn named(request: &Request, context: &Context<'_>, default_bridge: &str) -> Result<Self, Error> {
         let conf = request.conf();
         let default_route = conf.flag("isDefaultGateway")?;
         let vlan = conf.integer("vlan")?.unwrap_or(0);
@@ -109,7 +109,8 @@ impl Bridge {
 
         let trunk = conf.get("vlanTrunk")?;
         let internal = conf.flag("internal")?;
-        let gateway_modes = [gateway_mode(&conf, "gatewayModeIPv4")?, gateway_mode(&conf, "gatewayModeIPv6")?];
+        let gateway_modes =
+            [parse_gateway_mode(&conf, "gatewayModeIPv4")?, parse_gateway_mode(&conf, "gatewayModeIPv6")?];
         let mac = match wanted_mac(request, MAC_SOURCES) {
             // DEL and GC ignore an invalid MAC address. They still fail on unknown `CNI_ARGS` (`InvalidEnvironment`),
             // like the reference plugin's DEL.
@@ -118,16 +119,16 @@ impl Bridge {
         };
 
         let network = Self {
-            bridge: link_name(&conf, "bridge")?.unwrap_or(bridge).to_owned(),
+            bridge: link_name(&conf, "bridge")?.unwrap_or(default_bridge).to_owned(),
             unmanaged: conf.flag("unmanaged")?,
             is_gateway: default_route || conf.flag("isGateway")?,
             default_route,
             force_address: conf.flag("forceAddress")?,
-            masquerade: masquerade(&conf, context, internal, gateway_modes)?,
+            masquerade: masquerade_backends(&conf, context, internal, gateway_modes)?,
             gateway_modes,
             outbound: [
-                outbound_address(&conf, "outboundAddressIPv4", Family::V4)?,
-                outbound_address(&conf, "outboundAddressIPv6", Family::V6)?,
+                parse_outbound_address(&conf, "outboundAddressIPv4", Family::V4)?,
+                parse_outbound_address(&conf, "outboundAddressIPv6", Family::V6)?,
             ],
             trusted: conf.strings("trustedInterfaces")?.into_iter().map(str::to_owned).collect(),
             vrf: link_name(&conf, "vrf")?.map(str::to_owned),
@@ -140,7 +141,7 @@ impl Bridge {
             stay_down: conf.flag("disableContainerInterface")?,
             mac,
             vlan,
-            vlans: vlans(&conf, vlan)?,
+            vlans: parse_vlans(&conf, vlan)?,
             vlan_filtering: vlan != 0 || trunk.is_some(),
             keep_default_vlan: conf.flag("preserveDefaultVlan")?,
             internal,
@@ -236,7 +237,7 @@ impl Bridge {
     }
 }
 
-fn gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error> {
+fn parse_gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error> {
     Ok(Some(match conf.text(key)? {
         None | Some("") => return Ok(None),
         Some("nat") => GatewayMode::Nat,
@@ -251,7 +252,7 @@ fn gateway_mode(conf: &Node<'_>, key: &str) -> Result<Option<GatewayMode>, Error
 }
 
 /// Parses the source address for masqueraded packets from `key`. The address must belong to `family`.
-fn outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option<IpAddr>, Error> {
+fn parse_outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option<IpAddr>, Error> {
     match conf.ip(key)? {
         Some(address) if Family::of(address) != family => {
             let expected = if family.is_v6() { "expected an IPv6 address" } else { "expected an IPv4 address" };
@@ -263,7 +264,7 @@ fn outbound_address(conf: &Node<'_>, key: &str, family: Family) -> Result<Option
 
 /// Returns the firewall backends that masquerade IPv4 and IPv6 packets. An unknown backend is an error, also without
 /// masquerading.
-fn masquerade(
+fn masquerade_backends(
     conf: &Node<'_>,
     context: &Context<'_>,
     internal: bool,
@@ -282,7 +283,7 @@ fn masquerade(
 }
 
 /// Parses the VLAN id at `key` in an entry of `vlanTrunk`.
-fn trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
+fn parse_trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
     match entry.integer(key)? {
         Some(id) if !VLAN_IDS.contains(&id) => {
             Err(entry.invalid_value(key, format!("incorrect trunk {key} parameter")))
@@ -293,10 +294,10 @@ fn trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
 
 /// Returns the VLANs of a container's bridge port: the entries of `vlanTrunk`, and the native VLAN (`vlan`, or 1 if
 /// only a trunk is configured).
-fn vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
+fn parse_vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
     let mut vlans = Vec::new();
     for entry in conf.list("vlanTrunk")? {
-        match (trunk_id(&entry, "minID")?, trunk_id(&entry, "maxID")?) {
+        match (parse_trunk_id(&entry, "minID")?, parse_trunk_id(&entry, "maxID")?) {
             (Some(first), Some(last)) if first > last => {
                 return Err(entry.invalid_value("minID", "minID is greater than maxID in trunk parameter"));
             }
@@ -308,7 +309,7 @@ fn vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
                 return Err(entry.invalid(what));
             }
         }
-        vlans.extend(trunk_id(&entry, "id")?.map(|id| VlanRange { first: id, last: id, native: false }));
+        vlans.extend(parse_trunk_id(&entry, "id")?.map(|id| VlanRange { first: id, last: id, native: false }));
     }
 
     if vlan != 0 || !vlans.is_empty() {

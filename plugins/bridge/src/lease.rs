@@ -12,7 +12,7 @@ const SANDBOX_INTERFACE: usize = 2;
 
 /// Completes the IPAM result: assigns its addresses to the container's interface, and adds the gateways and default
 /// routes that the configuration asks for.
-pub(crate) fn complete(network: &Bridge, lease: &mut AddResult) -> Result<(), Error> {
+pub(crate) fn add_gateways_and_routes(network: &Bridge, lease: &mut AddResult) -> Result<(), Error> {
     assign_interface(lease, network.ipam.as_deref(), SANDBOX_INTERFACE)?;
     for ip in &mut lease.ips {
         let family = Family::of(ip.address.addr());

@@ -22,6 +22,8 @@ use model::{
     Network, Owner, Peer, PortFlags, Resource, RoutingRule, SharedResource, VlanRange, network_group,
 };
 
+const DEFAULT_BRIDGE: &str = "cni0";
+
 impl Driver for Bridge {
     const TYPE: &'static str = "bridge";
     const HELP: &'static str = "\
@@ -67,8 +69,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     ];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        // `cni0` is the default name of the bridge.
-        Self::named(request, context, "cni0")
+        Self::named(request, context, DEFAULT_BRIDGE)
     }
 
     fn ipam(&self) -> Option<&str> {
@@ -83,7 +84,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
             master: self.vrf.clone(),
             up: true,
             promisc: self.promisc,
-            initial_sysctls: sysctls::of_gateway(&self.bridge, dad),
+            initial_sysctls: sysctls::gateway_sysctls(&self.bridge, dad),
             ..LinkSpec::new(&self.bridge, LinkKind::Bridge { vlan_filtering: self.vlan_filtering })
         };
 
@@ -138,7 +139,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
         let mut result = AddResult {
-            interfaces: vec![on_host(self.bridge.clone()), on_host(owner.host_link()), in_sandbox],
+            interfaces: vec![host_interface(self.bridge.clone()), host_interface(owner.host_link()), in_sandbox],
             ..lease
         };
         // ADD waits until `port` forwards frames, unless the interface stays down (`disableContainerInterface`).
@@ -148,11 +149,10 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
         }
 
         if self.ipam.is_some() {
-            // Add the gateways and default routes that the configuration asks for.
-            lease::complete(self, &mut result)?;
+            lease::add_gateways_and_routes(self, &mut result)?;
             join.network = self.gateway_resources(&result);
             if self.vlan != 0 && self.is_gateway {
-                result.interfaces.push(on_host(self.gateway_device()));
+                result.interfaces.push(host_interface(self.gateway_device()));
             }
 
             join.endpoint = self.endpoint_resources(owner, &result);
@@ -199,7 +199,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
 }
 
 /// Returns an interface of the host, for the result.
-fn on_host(name: String) -> Interface {
+fn host_interface(name: String) -> Interface {
     Interface { name, ..Interface::default() }
 }
 
@@ -310,7 +310,7 @@ impl Bridge {
         let pair = LinkSpec {
             mtu: self.mtu,
             master: Some(self.bridge.clone()),
-            initial_sysctls: sysctls::of_gateway(device, self.dad),
+            initial_sysctls: sysctls::gateway_sysctls(device, self.dad),
             ..LinkSpec::veth(&port, peer)
         };
 
@@ -328,7 +328,7 @@ impl Bridge {
     /// Returns what a container needs to use `lease`, the IPAM plugin's result: addresses, routes and firewall rules.
     fn endpoint_resources(&self, owner: &Owner, lease: &AddResult) -> Vec<Resource> {
         let link = &owner.ifname;
-        let mut resources = sysctls::of_sandbox(link, self.dad);
+        let mut resources = sysctls::sandbox_sysctls(link, self.dad);
         resources.extend(model::interface::link_resources(link, lease, self.dad));
 
         for ip in &lease.ips {

@@ -8,14 +8,14 @@ use model::interface::{Dad, sandbox_sysctl};
 /// The host ignores IPv6 router advertisements on this link, because a container could send some and redirect the
 /// host's traffic (CVE-2020-10749). Duplicate address detection is off by default: the host needs its link-local
 /// address for neighbour discovery, so the detection would delay the first connections by a second.
-pub(crate) fn of_gateway(link: &str, dad: Dad) -> Vec<(String, String)> {
+pub(crate) fn gateway_sysctls(link: &str, dad: Dad) -> Vec<(String, String)> {
     let sysctl = |name: &str| (format!("net/ipv6/conf/{link}/{name}"), "0".to_owned());
     if dad == Dad::Enabled { vec![sysctl("accept_ra")] } else { vec![sysctl("accept_ra"), sysctl("accept_dad")] }
 }
 
 /// Returns the sysctls that switch IPv6 duplicate address detection on or off for the container's link (`enabledad`).
 /// The detection delays ADD, and is rarely needed because the IPAM plugin assigns each address only once.
-pub(crate) fn of_sandbox(link: &str, dad: Dad) -> Vec<Resource> {
+pub(crate) fn sandbox_sysctls(link: &str, dad: Dad) -> Vec<Resource> {
     let sysctl = |name: &str, value| sandbox_sysctl(&format!("net/ipv6/conf/{link}/{name}"), value);
     if dad == Dad::Enabled {
         vec![sysctl("accept_dad", "1"), sysctl("enhanced_dad", "1")]

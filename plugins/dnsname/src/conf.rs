@@ -7,7 +7,7 @@ use model::configuration::{NOMAD_SHORT_ID, container_name, is_deleting};
 use model::is_domain_name;
 
 /// The length of the short container ids that podman and Docker print.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 /// The maximum number of aliases of a container. There is a limit because an overlay sends the aliases to all hosts.
 const MAX_ALIASES: usize = 5_000;
 /// The explanation in the warning about a name that is not valid in DNS.
@@ -50,34 +50,34 @@ pub(crate) fn parse(request: &Request) -> Result<DnsName, Error> {
 /// Returns all DNS names of the container, without duplicates: its name, its aliases and its short id, each also
 /// with `domain` appended.
 fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>, Error> {
-    let mut given: Vec<String> = container_name(request)?.into_iter().collect();
+    let mut requested_names: Vec<String> = container_name(request)?.into_iter().collect();
     let aliases = aliases(request)?;
     if aliases.len() > MAX_ALIASES && request.command == Command::Add {
         let what = format!("{} aliases, but a container can have at most {MAX_ALIASES} in a network", aliases.len());
         return Err(Error::config(format!("runtimeConfig.aliases: {what}")));
     }
     for alias in aliases {
-        given.push(alias.as_str()?.to_owned());
+        requested_names.push(alias.as_str()?.to_owned());
     }
 
     // Skip names that are not valid in DNS instead of failing: the container can still be found by its other names.
     let mut names = Vec::new();
-    for name in given {
-        match host_name(&name) {
+    for name in requested_names {
+        match normalize_name(&name) {
             Some(name) => names.push(name),
             None if request.command == Command::Add => eprintln!("warning: {name:?} is not resolved: {VALID_NAMES}"),
             None => {}
         }
     }
-    let id = request.container_id.get(..SHORT_ID).unwrap_or(&request.container_id);
-    names.extend(host_name(id));
+    let id = request.container_id.get(..SHORT_ID_LENGTH).unwrap_or(&request.container_id);
+    names.extend(normalize_name(id));
     let mut names = with_domain(names, domain);
 
     // COMPAT(0.2.0): a Nomad container that cnm 0.2.0 has connected lacks the DNS names for its job, group and
     // allocation id, so CHECK must not require them. A repair rewrites all names, and so includes these, too.
     if request.command != Command::Check || request.is_repair {
-        let of_nomad = nomad_names(request)?.iter().filter_map(|name| host_name(name)).collect();
-        names.extend(with_domain(of_nomad, domain));
+        let allocation_names = nomad_names(request)?.iter().filter_map(|name| normalize_name(name)).collect();
+        names.extend(with_domain(allocation_names, domain));
     }
 
     let mut unique = Vec::with_capacity(names.len());
@@ -91,8 +91,8 @@ fn collect_names(request: &Request, domain: Option<&str>) -> Result<Vec<String>,
 
 /// Returns `names`, followed by each name with `domain` appended.
 fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
-    let full = names.iter().filter_map(|name| Some(format!("{name}.{}", domain?)));
-    names.extend(full.filter(|name| is_domain_name(name)).collect::<Vec<_>>());
+    let qualified_names = names.iter().filter_map(|name| Some(format!("{name}.{}", domain?)));
+    names.extend(qualified_names.filter(|name| is_domain_name(name)).collect::<Vec<_>>());
     names
 }
 
@@ -114,7 +114,7 @@ fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
 }
 
 /// Returns the name in lower case, without a final dot. `None` if it cannot be a host name.
-fn host_name(name: &str) -> Option<String> {
+fn normalize_name(name: &str) -> Option<String> {
     let name = name.strip_suffix('.').unwrap_or(name);
     is_domain_name(name).then(|| name.to_ascii_lowercase())
 }

@@ -14,7 +14,7 @@ pub(crate) struct AttachedContainer {
     ///
     /// This requires that the main plugin, such as `bridge`, is cnm's. Only cnm's main plugins remove the shared rules
     /// on the DEL of the network's last container.
-    pub(crate) shared: bool,
+    pub(crate) shares_rules: bool,
 }
 
 impl AttachedContainer {
@@ -32,17 +32,17 @@ impl AttachedContainer {
             }
         }
 
-        let on_host = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
+        let host_interface = result.interfaces.iter().find(|interface| interface.sandbox.is_empty());
         // If prevResult lists no host interface, as for a macvlan, the container's traffic bypasses the host. Skip
         // `host_device` then, because it would fall back to the interface of the host's route to the container.
-        let mut device = match on_host {
+        let mut device = match host_interface {
             Some(_) => host_device(result, owner, host).map_err(|error| Error::internal(error.to_string()))?,
             None => None,
         };
         if ingress != Ingress::Open {
             // An `ingressPolicy` needs an interface name. If no link to the container was found, use the name of the
             // host interface in prevResult, even if that interface does not exist.
-            device = device.or_else(|| on_host.map(|bridge| bridge.name.clone()));
+            device = device.or_else(|| host_interface.map(|bridge| bridge.name.clone()));
             device = device.filter(|name| cni::validate_ifname(name).is_ok());
         }
         if device.is_none() && ingress != Ingress::Open {
@@ -56,8 +56,8 @@ impl AttachedContainer {
 
         // Do not share rules if the device is the container's own veth, as with `ptp`. Shared rules stay until the
         // network's last container is removed, so they would outlive the veth.
-        let is_own_device = device.as_ref() == Some(&owner.host_link());
-        let shared = device.is_some() && !is_own_device && is_attached_by_cnm(result, owner);
-        Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shared })
+        let is_container_veth = device.as_ref() == Some(&owner.host_link());
+        let shares_rules = device.is_some() && !is_container_veth && is_attached_by_cnm(result, owner);
+        Ok(Self { addresses: result.ips.iter().map(|ip| ip.address).collect(), device, shares_rules })
     }
 }

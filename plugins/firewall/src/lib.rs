@@ -45,9 +45,9 @@ Keys:
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
-        // `shared` means that one of cnm's own plugins has attached the container to a device, such as a bridge, that
+        // Rules are shared if one of cnm's own plugins has attached the container to a device, such as a bridge, that
         // all containers of the network use.
-        if attachment.shared && self.ingress == Ingress::Isolated {
+        if attachment.shares_rules && self.ingress == Ingress::Isolated {
             // Isolate the bridge port, too. Firewall rules alone are not enough: they see packets between two ports of
             // a bridge only if `bridge-nf-call-iptables` is 1.
             endpoint.push(Resource::IsolatedPort { link: owner.host_link() });
@@ -56,7 +56,7 @@ Keys:
             endpoint.push(Resource::Firewall(Intent::Forward(Forwarding {
                 addresses: attachment.addresses,
                 device: attachment.device,
-                shared: attachment.shared,
+                shared: attachment.shares_rules,
                 ingress: self.ingress,
                 accepts_published: self.accepts_published,
                 forwarding_backend: self.forwarding_backend,

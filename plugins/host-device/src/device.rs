@@ -7,8 +7,8 @@ use cni::{Error, Request};
 use model::configuration::link_name;
 use model::{Host, Mac};
 
-const PCI: &str = "/sys/bus/pci/devices";
-const AUXILIARY: &str = "/sys/bus/auxiliary/devices";
+const PCI_DEVICES: &str = "/sys/bus/pci/devices";
+const AUXILIARY_DEVICES: &str = "/sys/bus/auxiliary/devices";
 const ALL_DEVICES: &str = "/sys/devices/";
 
 /// Kernel drivers that hand a network card to a userspace program (DPDK).
@@ -36,14 +36,15 @@ impl Device {
         let mut auxiliary = None;
         if let Some(id) = id {
             refuse_path("runtimeConfig.deviceID", id)?;
-            if Path::new(PCI).join(id).exists() {
+            if Path::new(PCI_DEVICES).join(id).exists() {
                 pci = Some(id);
-            } else if Path::new(AUXILIARY).join(id).exists() {
+            } else if Path::new(AUXILIARY_DEVICES).join(id).exists() {
                 pci = None;
                 auxiliary = Some(id);
             } else {
                 let msg = format!("runtime config DeviceID {id} not found or unsupported");
-                return Err(Error::config(msg).with_details(format!("it must be a device in {PCI} or {AUXILIARY}")));
+                return Err(Error::config(msg)
+                    .with_details(format!("it must be a device in {PCI_DEVICES} or {AUXILIARY_DEVICES}")));
             }
         }
 
@@ -66,7 +67,7 @@ impl Device {
             refuse_path("pciBusID", address)?;
             return Ok(Self::Pci(address.to_owned()));
         }
-        auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY).join(id))).ok_or_else(|| {
+        auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY_DEVICES).join(id))).ok_or_else(|| {
             Error::config("specify either \"device\", \"hwaddr\", \"kernelpath\" or \"pciBusID\"")
                 .with_details("or let the runtime name the device: add the capability `deviceID`")
         })
@@ -74,9 +75,9 @@ impl Device {
 
     /// Returns whether the card is bound to a DPDK driver, so that the kernel has no interface for it. `None` if the
     /// configuration does not name a PCI device.
-    pub(crate) fn is_driven_by_program(&self) -> Option<bool> {
+    pub(crate) fn has_dpdk_driver(&self) -> Option<bool> {
         let Self::Pci(address) = self else { return None };
-        let driver = fs::read_link(Path::new(PCI).join(address).join("driver")).unwrap_or_default();
+        let driver = fs::read_link(Path::new(PCI_DEVICES).join(address).join("driver")).unwrap_or_default();
         Some(driver.file_name().is_some_and(|name| DPDK_DRIVERS.iter().any(|known| name == *known)))
     }
 
@@ -98,7 +99,7 @@ impl Device {
             Self::Directory(directory) => first_entry(&directory.join("net"))
                 .ok_or_else(|| missing(format!("no interface in {}", directory.display()))),
             Self::Pci(address) => {
-                let directory = Path::new(PCI).join(address);
+                let directory = Path::new(PCI_DEVICES).join(address);
                 // Virtio cards have their `net` directory one level deeper, in `virtioN`.
                 let entries = fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
                 let virtio = entries

@@ -21,7 +21,7 @@ pub struct HostDevice {
     /// The interface's name on the host. Only ADD looks it up; for other commands it is empty.
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
-    is_driven_by_program: bool,
+    uses_dpdk: bool,
     ipam: Option<String>,
     dns: Dns,
 }
@@ -47,15 +47,14 @@ A card with a DPDK driver is not moved. With DPDKMode: true, a device not select
         };
         // Decide whether a DPDK program drives the device. For a PCI device, its kernel driver shows this. For any
         // other device, the configuration key `DPDKMode` decides.
-        let wants_no_interface = request.conf().flag("DPDKMode")?;
-        let is_driven_by_program =
-            device.as_ref().is_some_and(|device| device.is_driven_by_program().unwrap_or(wants_no_interface));
+        let dpdk_mode = request.conf().flag("DPDKMode")?;
+        let uses_dpdk = device.as_ref().is_some_and(|device| device.has_dpdk_driver().unwrap_or(dpdk_mode));
         let name = match device {
-            Some(device) if request.command == Command::Add && !is_driven_by_program => device.find(context.host)?,
+            Some(device) if request.command == Command::Add && !uses_dpdk => device.find(context.host)?,
             _ => String::new(),
         };
         let ipam = request.ipam_type()?.map(str::to_owned);
-        Ok(Self { name, is_driven_by_program, ipam, dns: request.dns()? })
+        Ok(Self { name, uses_dpdk, ipam, dns: request.dns()? })
     }
 
     fn ipam(&self) -> Option<&str> {
@@ -65,7 +64,7 @@ A card with a DPDK driver is not moved. With DPDKMode: true, a device not select
     fn endpoint(&self, owner: &Owner, _mac: Mac) -> Endpoint {
         let kind = LinkKind::Moved { from: self.name.clone() };
         let link = LinkSpec { netns: Netns::Sandbox, ..LinkSpec::new(&owner.ifname, kind) };
-        Endpoint { link: (!self.is_driven_by_program).then_some(link), resources: Vec::new() }
+        Endpoint { link: (!self.uses_dpdk).then_some(link), resources: Vec::new() }
     }
 
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
@@ -77,7 +76,7 @@ A card with a DPDK driver is not moved. With DPDKMode: true, a device not select
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         }
         let endpoint = match &self.ipam {
-            _ if self.is_driven_by_program => Vec::new(),
+            _ if self.uses_dpdk => Vec::new(),
             Some(_) => link_resources(link, &result, Dad::Enabled),
             None => vec![Resource::Up { netns: Netns::Sandbox, link: link.clone() }],
         };

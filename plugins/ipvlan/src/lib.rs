@@ -129,7 +129,9 @@ fn parse_word<T: FromStr<Err = &'static str>>(conf: &Node<'_>, key: &str) -> Res
 fn only_interface(previous: &AddResult) -> Result<String, Error> {
     match &previous.interfaces[..] {
         [only] if !only.name.is_empty() => Ok(only.name.clone()),
-        _ => Err(Error::config("chained master failure. PrevResult lacks a single named interface")
-            .with_details("set the key `master` to the parent interface")),
+        _ => Err(Error::config("chained master failure. PrevResult lacks a single named interface").with_details(
+            "the parent is unknown, because the previous plugins did not report exactly one named interface; \
+                 set the key `master` to the parent interface",
+        )),
     }
 }

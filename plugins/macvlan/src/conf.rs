@@ -113,8 +113,8 @@ impl Macvlan {
                  rangeStart to rangeEnd); at most one of each family",
                 ));
         }
-        let v6 = self.host_addresses.iter().filter(|address| address.is_ipv6()).count();
-        if v6 > 1 || self.host_addresses.len() - v6 > 1 {
+        let ipv6_count = self.host_addresses.iter().filter(|address| address.is_ipv6()).count();
+        if ipv6_count > 1 || self.host_addresses.len() - ipv6_count > 1 {
             return Err(conf.invalid_value("hostAddress", "expected at most one IPv4 and one IPv6 address"));
         }
         Ok(())

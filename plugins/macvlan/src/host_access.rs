@@ -34,27 +34,33 @@ pub(crate) fn link(name: &str, network: &Macvlan) -> LinkSpec {
 }
 
 /// Adds to `join` what the host needs to reach a container: addresses on the host's macvlan `link`, and routes to the
-/// container's addresses `ips`. `wanted` are the host addresses from the key `hostAddress`.
-pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpAddr], ips: &[Ip]) -> Result<(), Error> {
+/// container's addresses `ips`. `host_addresses` are from the key `hostAddress`.
+pub(crate) fn add_addresses_and_routes(
+    join: &mut Join,
+    link: &str,
+    owner: &Owner,
+    host_addresses: &[IpAddr],
+    ips: &[Ip],
+) -> Result<(), Error> {
     for family in Family::BOTH {
-        let leased: Vec<&Ip> = ips.iter().filter(|ip| Family::of(ip.address.addr()) == family).collect();
-        if leased.is_empty() {
+        let container_ips: Vec<&Ip> = ips.iter().filter(|ip| Family::of(ip.address.addr()) == family).collect();
+        if container_ips.is_empty() {
             continue;
         }
 
         // Only an internal network may omit `hostAddress`. It has no router, so the host takes the gateway address.
-        let address = if wanted.is_empty() {
-            leased.iter().find_map(|ip| ip.gateway)
+        let address = if host_addresses.is_empty() {
+            container_ips.iter().find_map(|ip| ip.gateway)
         } else {
-            wanted.iter().copied().find(|address| Family::of(*address) == family)
+            host_addresses.iter().copied().find(|address| Family::of(*address) == family)
         };
         let Some(address) = address else { continue };
-        check_address(address, &leased)?;
+        check_address(address, &container_ips)?;
 
         let address = Address::without_dad(IpNet::from(address));
         // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
-        join.endpoint.extend(leased.iter().map(|ip| {
+        join.endpoint.extend(container_ips.iter().map(|ip| {
             // DEL finds this route by its metric, a hash of the network name, container id and interface name.
             let priority = owner.route_metric();
             let scope = Some(SCOPE_LINK);
@@ -69,11 +75,10 @@ pub(crate) fn complete(join: &mut Join, link: &str, owner: &Owner, wanted: &[IpA
     Ok(())
 }
 
-/// Checks that the host's `address` is a usable address in the container's subnet, and is not one of the container's
-/// addresses `leased`.
-fn check_address(address: IpAddr, leased: &[&Ip]) -> Result<(), Error> {
+/// Checks that the host's `address` is a usable address in the container's subnet, and is not one of `container_ips`.
+fn check_address(address: IpAddr, container_ips: &[&Ip]) -> Result<(), Error> {
     let mut is_in_subnet = false;
-    for ip in leased {
+    for ip in container_ips {
         if ip.address.addr() == address {
             let msg = format!("hostAddress: the IPAM plugin has assigned {address} to a container");
             return Err(Error::config(msg).with_details(

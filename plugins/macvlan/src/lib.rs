@@ -68,7 +68,7 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             Uplink::Unknown => Vec::new(),
         };
         if self.host_access {
-            resources.push(SharedResource::Link(host_access::link(&self.host_link(), self)));
+            resources.push(SharedResource::Link(host_access::link(&self.host_macvlan(), self)));
         }
 
         // Find out whether ADD may create links on the host, which the last DEL must then delete. The only link that
@@ -81,8 +81,8 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             endpoint_links: EndpointLinks::InSandboxes { kind: "macvlan" },
             // List the host's macvlan (`hostAccess`) and the dummy parent (`internal`) even if those keys are off. The
             // keys may have been on during ADD, and DEL and GC must still find the links and their routes.
-            access_link: Some(self.host_link()),
-            optional_links: vec![self.internal_parent(), self.host_link()],
+            access_link: Some(self.host_macvlan()),
+            optional_links: vec![self.internal_parent(), self.host_macvlan()],
             ..Network::default()
         }
     }
@@ -120,8 +120,13 @@ bcqueuelen, ipam, dns; and beyond the reference plugin:
             // because a macvlan, unlike a bridge port, passes frames immediately.
             join.endpoint.extend(announced_link_resources(link, &result));
             if self.host_access {
-                // Add the addresses of the host's own macvlan, and the host's routes to the container.
-                host_access::complete(&mut join, &self.host_link(), owner, &self.host_addresses, &result.ips)?;
+                host_access::add_addresses_and_routes(
+                    &mut join,
+                    &self.host_macvlan(),
+                    owner,
+                    &self.host_addresses,
+                    &result.ips,
+                )?;
             }
         } else {
             join.endpoint.push(Resource::Up { netns: Netns::Sandbox, link: link.clone() });
@@ -147,7 +152,7 @@ impl Macvlan {
     }
 
     /// Returns the name of the host's own interface on the network (`hostAccess`).
-    fn host_link(&self) -> String {
+    fn host_macvlan(&self) -> String {
         format!("mv-{}", &OwnerTag::short_hash(&self.name)[..12])
     }
 }

@@ -115,11 +115,11 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             return unsafe { System.realloc(pointer, layout, size) };
         }
         let end = self.end(pointer, layout.size());
-        let grown = self.end(pointer, size);
+        let new_end = self.end(pointer, size);
         let resized_in_place =
-            grown <= SIZE && self.used.compare_exchange(end, grown, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+            new_end <= SIZE && self.used.compare_exchange(end, new_end, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if resized_in_place {
-            self.highest.fetch_max(grown, Ordering::AcqRel);
+            self.highest.fetch_max(new_end, Ordering::AcqRel);
         }
         if resized_in_place || size <= layout.size() {
             return pointer;
@@ -211,9 +211,9 @@ mod tests {
             let second = arena.alloc_zeroed(layout(64, 8));
             assert_eq!(second, first);
             assert!(zero(second, 64));
-            let grown = arena.realloc(second, layout(64, 8), 96);
-            grown.write_bytes(9, 96);
-            arena.dealloc(grown, layout(96, 8));
+            let new_end = arena.realloc(second, layout(64, 8), 96);
+            new_end.write_bytes(9, 96);
+            arena.dealloc(new_end, layout(96, 8));
             let third = arena.alloc_zeroed(layout(128, 8));
             assert_eq!(third, first);
             assert!(zero(third, 128));

@@ -7,10 +7,13 @@ use cni::{Command, Error, Request, STRICT_PORTS};
 use model::configuration::is_deleting;
 use model::{Backend, Context, Hairpin, LinkName, SetMark};
 
-use crate::mappings::{self, Mapping, Unusable, is_nerdctl};
+use crate::mappings::{self, Mapping, OnUnusablePort, is_nerdctl};
 
 /// Default of `markMasqBit`: the bit of the packet mark by which the iptables rules find packets to masquerade.
-const MARK_BIT: u8 = 13;
+const DEFAULT_MARK_BIT: u8 = 13;
+
+/// The longest name of an iptables chain, in bytes.
+const MAX_CHAIN_NAME: usize = 28;
 
 /// The maximum number of ports that a container can publish on all hosts of an overlay (`ingress`). There is a limit
 /// because every port adds nftables set elements on every host.
@@ -38,7 +41,7 @@ pub struct Portmap {
     /// Whether ADD accepts a host port that another container already uses ([`model::Publication::may_wait`]).
     pub(crate) may_wait: bool,
     /// Whether a port that cannot be published causes an error or a warning, or is skipped silently.
-    pub(crate) unusable: Unusable,
+    pub(crate) on_unusable_port: OnUnusablePort,
 }
 
 impl Portmap {
@@ -69,7 +72,7 @@ impl Portmap {
             // - nerdctl calls ADD. nerdctl means to refuse such a port itself, but it searches only the iptables rules,
             //   and so can miss ports that cnm publishes with nftables.
             may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
-            unusable: Unusable::of(request)?,
+            on_unusable_port: OnUnusablePort::of_request(request)?,
         };
         if parsed.ingress {
             check_ingress(&conf)?;
@@ -102,12 +105,12 @@ impl Portmap {
             backend: None,
             copies_to_iptables: false,
             masquerade: Hairpin::Off,
-            mark: SetMark::Bit(MARK_BIT),
+            mark: SetMark::Bit(DEFAULT_MARK_BIT),
             conditions: Default::default(),
             mappings: Vec::new(),
             ingress: conf.flag("ingress").unwrap_or_default(),
             may_wait: true,
-            unusable: Unusable::Ignore,
+            on_unusable_port: OnUnusablePort::Ignore,
         }
     }
 
@@ -202,21 +205,26 @@ fn condition_syntax(first: &str) -> Backend {
     if first.starts_with(['-', '!']) { Backend::Iptables } else { Backend::Nftables }
 }
 
+fn is_chain_name(name: &str) -> bool {
+    name.len() <= MAX_CHAIN_NAME && !name.contains(|c: char| c.is_whitespace() || c == '"')
+}
+
 fn parse_mark(conf: &Node<'_>) -> Result<SetMark, Error> {
     let bit = conf.integer("markMasqBit")?;
     let chain = conf.text("externalSetMarkChain")?;
     match (bit, chain) {
         (Some(_), Some(_)) => Err(Error::config("Cannot specify externalSetMarkChain and markMasqBit")
             .with_details("remove markMasqBit: the external chain sets the mark")),
-        (None, Some(chain)) if chain.len() > 28 || chain.contains(|c: char| c.is_whitespace() || c == '"') => Err(conf
-            .invalid_value(
-                "externalSetMarkChain",
-                "expected the name of a chain, at most 28 bytes without white space",
-            )),
+        (None, Some(chain)) if !is_chain_name(chain) => {
+            let what = format!("expected the name of a chain, at most {MAX_CHAIN_NAME} bytes without white space");
+            Err(conf.invalid_value("externalSetMarkChain", what))
+        }
         (None, Some(chain)) => Ok(SetMark::Chain(chain.to_owned())),
-        (bit, None) => match u8::try_from(bit.unwrap_or(MARK_BIT.into())) {
+        (bit, None) => match u8::try_from(bit.unwrap_or(DEFAULT_MARK_BIT.into())) {
             Ok(bit) if bit < 32 => Ok(SetMark::Bit(bit)),
-            _ => Err(conf.invalid_value("markMasqBit", "MasqMarkBit must be between 0 and 31")),
+            _ => Err(conf
+                .invalid_value("markMasqBit", "MasqMarkBit must be between 0 and 31")
+                .with_details("markMasqBit selects one of the 32 bits of the packet mark")),
         },
     }
 }

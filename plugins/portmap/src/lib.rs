@@ -63,11 +63,11 @@ If two containers ask for the same host port, the second gets the port when the 
             let msg = format!("prevResult.ips: {} has no IP address, so its ports cannot be published", owner.ifname);
             let advice = "the plugin before portmap must give the container an address: see its \"ipam\"";
             // `report` fails only if the caller requires every port, as `cnm connect` does. Otherwise ADD just warns.
-            self.unusable.report(Error::config(msg).with_details(advice))?;
+            self.on_unusable_port.report(Error::config(msg).with_details(advice))?;
             return Ok(Adjustment { result: previous, ..Adjustment::default() });
         }
 
-        let ports = mappings::select(&self.mappings, &targets, self.unusable)?;
+        let ports = mappings::select(&self.mappings, &targets, self.on_unusable_port)?;
         // `device` is the host's interface that leads to the container, usually the bridge.
         let device = host_device(&previous, owner, host).map_err(|error| Error::internal(error.to_string()))?;
 

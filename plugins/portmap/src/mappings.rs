@@ -16,9 +16,9 @@ pub(crate) struct Mapping {
     pub(crate) port: PublishedPort,
 }
 
-/// How to handle a port mapping that cannot be published, from strictest to most lenient.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Unusable {
+/// How to handle a port mapping that cannot be published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnUnusablePort {
     /// ADD fails if the port cannot be published. `cnm connect` and cnm's Docker and podman drivers ask for this with
     /// the key `STRICT_PORTS`, because their user has chosen this very network for the port.
     Refuse,
@@ -29,8 +29,8 @@ pub(crate) enum Unusable {
     Ignore,
 }
 
-impl Unusable {
-    pub(crate) fn of(request: &Request) -> Result<Self, Error> {
+impl OnUnusablePort {
+    pub(crate) fn of_request(request: &Request) -> Result<Self, Error> {
         Ok(match request.command {
             Command::Add if request.conf().flag(STRICT_PORTS)? => Self::Refuse,
             Command::Add => Self::Warn,
@@ -51,17 +51,17 @@ impl Unusable {
 /// Parses and validates `runtimeConfig.portMappings`. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // Treat 0.0.0.0 as unset: it is Docker's default, with which Docker publishes ports at all IPv4 and IPv6 addresses.
-    let default = host_address(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
+    let default = parse_host_ip(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
 
     let mut mappings: Vec<Mapping> = Vec::new();
     let mut by_host_port: HashMap<_, Vec<PublishedPort>> = HashMap::new();
     for (index, node) in runtime.list("portMappings")?.into_iter().enumerate() {
-        let default_host = if default.is_some() && has_no_address(request, &node) { default } else { None };
+        let default_host = if default.is_some() && lacks_host_ip(request, &node) { default } else { None };
         let port = parse_mapping(&node, default_host)?;
-        if Unusable::of(request)? == Unusable::Refuse {
+        if OnUnusablePort::of_request(request)? == OnUnusablePort::Refuse {
             // The result is not needed: this call only refuses `::1`.
-            host_address(&node, "hostIP")?;
+            parse_host_ip(&node, "hostIP")?;
         }
 
         // Mappings for 0.0.0.0 and for :: have the same key in this map but do not conflict, so also compare their
@@ -77,7 +77,7 @@ pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
                 "host port {port} is mapped to two ports of the container, {} and {}",
                 other.target_port, port.target_port
             );
-            Unusable::of(request)?.report(node.key_error("hostPort", what))?;
+            OnUnusablePort::of_request(request)?.report(node.key_error("hostPort", what))?;
             continue;
         }
         if !same_host_port.contains(&port) {
@@ -97,19 +97,19 @@ pub(crate) fn is_nerdctl(request: &Request) -> bool {
 }
 
 /// Returns whether the user gave no `hostIP` for a mapping. nerdctl sends 0.0.0.0 in that case.
-fn has_no_address(request: &Request, node: &Node<'_>) -> bool {
+fn lacks_host_ip(request: &Request, node: &Node<'_>) -> bool {
     match node.ip("hostIP") {
         Ok(Some(host)) => host == Ipv4Addr::UNSPECIFIED && is_nerdctl(request),
         _ => true,
     }
 }
 
-/// Parses an entry of `portMappings`. If `default` is set, it is used instead of the entry's `hostIP`.
-fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPort, Error> {
+/// Parses an entry of `portMappings`. If `host_override` is set, it is used instead of the entry's `hostIP`.
+fn parse_mapping(node: &Node<'_>, host_override: Option<IpAddr>) -> Result<PublishedPort, Error> {
     let protocol = node.text("protocol")?.unwrap_or("tcp").to_ascii_lowercase();
     let protocol =
         [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|candidate| candidate.as_str() == protocol);
-    let host = default.or(node.ip("hostIP")?);
+    let host = host_override.or(node.ip("hostIP")?);
     Ok(PublishedPort {
         protocol: protocol.ok_or_else(|| node.invalid_value("protocol", "expected tcp, udp or sctp"))?,
         host,
@@ -120,7 +120,7 @@ fn parse_mapping(node: &Node<'_>, default: Option<IpAddr>) -> Result<PublishedPo
 
 /// Parses a host address at which ports are published. Refuses `::1`, because the kernel does not forward packets that
 /// come from this address.
-fn host_address(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
+fn parse_host_ip(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
     match node.ip(key)? {
         Some(IpAddr::V6(host)) if host.is_loopback() => Err(node
             .invalid_value(key, "ports cannot be published on the IPv6 loopback address")
@@ -147,11 +147,15 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 ///
 /// # Errors
 /// With [`Unusable::Refuse`], if a `hostIP` is an address of a family that the container does not have.
-pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable) -> Result<Vec<PublishedPort>, Error> {
+pub(crate) fn select(
+    mappings: &[Mapping],
+    targets: &[IpNet],
+    on_unusable_port: OnUnusablePort,
+) -> Result<Vec<PublishedPort>, Error> {
     let has_target = |port: &PublishedPort| targets.iter().any(|target| port.is_of(Family::of(target.addr())));
-    let (fitting, of_other_family): (Vec<&Mapping>, Vec<&Mapping>) =
+    let (of_container_family, of_other_family): (Vec<&Mapping>, Vec<&Mapping>) =
         mappings.iter().partition(|mapping| has_target(&mapping.port));
-    let mut ports: Vec<PublishedPort> = fitting.into_iter().map(|mapping| mapping.port.clone()).collect();
+    let mut ports: Vec<PublishedPort> = of_container_family.into_iter().map(|mapping| mapping.port.clone()).collect();
 
     for Mapping { index, port } in of_other_family {
         // Skip a wildcard mapping of a family that the container lacks if another mapping already publishes the port:
@@ -160,14 +164,19 @@ pub(crate) fn select(mappings: &[Mapping], targets: &[IpNet], unusable: Unusable
         match port.host {
             Some(host) if host.is_unspecified() && is_published => {}
             Some(host) if host != Ipv4Addr::UNSPECIFIED => {
-                let (wrong, right) = if host.is_ipv6() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
+                let (host_family, container_family) = if host.is_ipv6() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
                 let error = Error::config(format!(
-                    "runtimeConfig.portMappings[{index}].hostIP: {host} is an {wrong} address, and the container has \
-                     {right} addresses only"
+                    "runtimeConfig.portMappings[{index}].hostIP: {host} is an {host_family} address, and the \
+                     container has {container_family} addresses only"
                 ))
-                .with_details(format!("use an {right} address of the host, or give the network an {wrong} subnet"));
+                .with_details(format!(
+                    "use an {container_family} address of the host, or give the network an {host_family} subnet"
+                ));
                 // Earlier releases accept the `hostIP` `::` for a container without IPv6, so at most warn about it.
-                let handling = if host.is_unspecified() { unusable.max(Unusable::Warn) } else { unusable };
+                let handling = match on_unusable_port {
+                    OnUnusablePort::Refuse if host.is_unspecified() => OnUnusablePort::Warn,
+                    handling => handling,
+                };
                 handling.report(error)?;
             }
             // The `hostIP` is 0.0.0.0 or unset: publish the port at all addresses of the host.

@@ -20,7 +20,7 @@ use model::{
 };
 
 /// The wildcard with which firewall rules match all host-side veths. [`Owner::host_link`] generates their names.
-const HOST_LINKS: &str = "veth*";
+const HOST_LINK_PATTERN: &str = "veth*";
 /// `RT_SCOPE_LINK`: the destination is on-link.
 const SCOPE_LINK: u8 = 253;
 /// `RT_SCOPE_HOST`, which the reference plugin gives the host's routes to containers.
@@ -52,10 +52,10 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
         let conf = request.conf();
         let command = request.command;
-        let wanted = conf.flag("ipMasq")?;
+        let ip_masq = conf.flag("ipMasq")?;
         let network = Self {
             mtu: ignore_error_on_delete(command, mtu(&conf))?,
-            masquerade: ignore_error_on_delete(command, masquerade_backend(&conf, context, wanted))?,
+            masquerade: ignore_error_on_delete(command, masquerade_backend(&conf, context, ip_masq))?,
             ipam: request.ipam_type()?.map(str::to_owned),
             dns: request.dns_override()?,
             unreachable_subnets: parse_unreachable_subnets(request)?,
@@ -91,8 +91,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
     fn join(&self, owner: &Owner, sandbox: &str, lease: AddResult) -> Result<Join, Error> {
         let host_end = owner.host_link();
         let host = Interface { name: host_end.clone(), ..Interface::default() };
-        let inner = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
-        let mut result = AddResult { interfaces: vec![host, inner], ..lease };
+        let in_sandbox = Interface { name: owner.ifname.clone(), sandbox: sandbox.to_owned(), ..Interface::default() };
+        let mut result = AddResult { interfaces: vec![host, in_sandbox], ..lease };
         // The addresses belong to `interfaces[1]`, the container's end of the veth pair.
         assign_interface(&mut result, self.ipam.as_deref(), 1)?;
         if let Some(dns) = &self.dns {
@@ -119,7 +119,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
         endpoint.extend(result.ips.iter().flat_map(|ip| host_resources(&host_end, ip)));
         if let Some(backend) = self.masquerade {
             endpoint.extend(result.ips.iter().map(|ip| {
-                let device = HOST_LINKS.into();
+                let device = HOST_LINK_PATTERN.into();
                 let address = ip.address;
                 Resource::Firewall(Intent::Masquerade { device, address, outbound: None, backend })
             }));
@@ -153,7 +153,7 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
     for mut resource in link_resources(link, lease, Dad::Disabled) {
         match &mut resource {
             Resource::Address { address, .. } => address.noprefixroute = true,
-            Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| is_neighbour(hop, lease)),
+            Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, lease)),
             _ => {}
         }
         let is_up = matches!(resource, Resource::Up { .. });
@@ -182,7 +182,7 @@ fn routes_of_address(ip: &Ip) -> Option<[Route; 2]> {
 /// Returns whether a next hop is in one of the container's subnets, but is not a gateway. With `ptp`, only the gateway
 /// is on-link, and the rest of the subnet is routed through it. So the kernel accepts a route via such a hop only with
 /// the flag `onlink`.
-fn is_neighbour(hop: IpAddr, lease: &AddResult) -> bool {
+fn needs_onlink(hop: IpAddr, lease: &AddResult) -> bool {
     lease.ips.iter().any(|ip| ip.address.contains(&hop)) && lease.ips.iter().all(|ip| ip.gateway != Some(hop))
 }
 

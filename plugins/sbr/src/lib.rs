@@ -43,7 +43,7 @@ Keys:
         let command = request.command;
         Ok(Self {
             table: ignore_error_on_delete(command, conf.number("table", 1..=u32::MAX))?,
-            gateways: ignore_error_on_delete(command, gateways(&conf).map(Some))?.unwrap_or_default(),
+            gateways: ignore_error_on_delete(command, parse_gateways(&conf).map(Some))?.unwrap_or_default(),
             kept: if conf.flag("addSourceHints")? { KeptRoutes::Subnets } else { KeptRoutes::Nothing },
         })
     }
@@ -78,20 +78,20 @@ impl SourceRouter {
     fn gateway(&self, ip: &Ip, previous: &AddResult) -> Option<IpAddr> {
         let configured = self.gateways.iter().find(|gateway| gateway.is_ipv4() == ip.address.addr().is_ipv4());
         // Consider only default routes of the main table that have no metric (`priority`).
-        let of_default_route = previous
+        let default_gateway = previous
             .routes
             .iter()
             .filter(|route| route.dst.prefix_len() == 0 && route.priority == 0 && route.table.is_none())
             .find_map(|route| route.gw.filter(|gateway| ip.address.contains(gateway)));
-        configured.copied().or(of_default_route).or(ip.gateway)
+        configured.copied().or(default_gateway).or(ip.gateway)
     }
 }
 
 /// Parses the key `gateways`.
-fn gateways(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
+fn parse_gateways(conf: &Node<'_>) -> Result<Vec<IpAddr>, Error> {
     let list = conf.list("gateways")?.iter().map(Node::as_ip).collect::<Result<Vec<_>, _>>()?;
-    let v4 = list.iter().filter(|gateway| gateway.is_ipv4()).count();
-    if v4 > 1 || list.len() - v4 > 1 {
+    let ipv4_count = list.iter().filter(|gateway| gateway.is_ipv4()).count();
+    if ipv4_count > 1 || list.len() - ipv4_count > 1 {
         return Err(conf.invalid_value("gateways", "expected at most one IPv4 and one IPv6 address"));
     }
     Ok(list)

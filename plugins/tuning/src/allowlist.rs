@@ -11,29 +11,29 @@ use cni::Error;
 use regex_lite::Regex;
 
 /// The path of the sysctl allowlist. As with the reference plugin, it cannot be configured.
-const FILE: &str = "/etc/cni/tuning/allowlist.conf";
+const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
 
 /// Reads the allowlist file. `None` means that it does not exist: then all sysctls below `net.` are allowed.
 ///
 /// # Errors
-/// Code 5 if the file exists but cannot be read.
+/// If the file exists but cannot be read.
 pub(crate) fn read() -> Result<Option<String>, Error> {
-    match fs::read(FILE) {
+    match fs::read(ALLOWLIST) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::io("read", FILE, error)),
+        Err(error) => Err(Error::io("read", ALLOWLIST, error)),
     }
 }
 
 /// Checks that `list`, the content of the file, allows all sysctls in `keys`.
 ///
 /// # Errors
-/// Code 7. Names the first sysctl that is not allowed, or the line that is not a valid regular expression.
+/// If a sysctl is not allowed, or a line is not a valid regular expression.
 pub(crate) fn check<'a>(list: &str, keys: impl Iterator<Item = &'a str>) -> Result<(), Error> {
     let lines: Vec<&str> = list.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let compile = |line: &&str| {
         Regex::new(line).map_err(|error| {
-            Error::config(format!("{FILE}: {line:?} is not a regular expression: {error}"))
+            Error::config(format!("{ALLOWLIST}: {line:?} is not a regular expression: {error}"))
                 .with_details("each line must be a regular expression in the syntax of RE2, without Unicode classes")
         })
     };
@@ -45,7 +45,8 @@ pub(crate) fn check<'a>(list: &str, keys: impl Iterator<Item = &'a str>) -> Resu
                 lines.join(" ")
             ))
             .with_details(format!(
-                "{FILE} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from the network"
+                "{ALLOWLIST} lists the allowed sysctls; add a line for this sysctl, or remove the sysctl from \
+                 the network"
             )));
         }
     }

@@ -10,7 +10,7 @@ use crate::{allowlist, sysctl};
 
 /// Default of `dataDir`, where ADD saves the interface's original settings for DEL to restore. The reference plugin
 /// uses the same directory.
-const DIRECTORY: &str = "/run/cni/tuning";
+const DEFAULT_DATA_DIR: &str = "/run/cni/tuning";
 /// Where a MAC address can be requested. Later sources override earlier ones.
 const MAC_SOURCES: &[MacSource] =
     &[MacSource::Conf, MacSource::Arguments, MacSource::RuntimeConfig, MacSource::ArgsCni];
@@ -29,7 +29,7 @@ pub struct Tuner {
 
 pub(crate) fn parse(request: &Request) -> Result<Tuner, Error> {
     let conf = request.conf();
-    let directory = conf.text("dataDir")?.unwrap_or(DIRECTORY).to_owned();
+    let directory = conf.text("dataDir")?.unwrap_or(DEFAULT_DATA_DIR).to_owned();
     if is_deleting(request.command) {
         // DEL and GC need only the directory in which ADD has saved the interface's original settings. An invalid
         // configuration must not prevent the cleanup.
@@ -87,23 +87,23 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
 /// An entry of `args.cni` overrides the configuration's entry. Within either of the two, it is an error to spell one
 /// sysctl in two ways (`net.core.somaxconn`, `net/core/somaxconn`), because it is unclear which value is meant.
 fn parse_sysctls(entries: &[SysctlEntry<'_>], ifname: &str) -> Result<Vec<(String, String)>, Error> {
-    let mut list: Vec<ParsedSysctl> = Vec::with_capacity(entries.len());
+    let mut sysctls: Vec<ParsedSysctl> = Vec::with_capacity(entries.len());
     for SysctlEntry { source, key, value } in entries {
         let path = sysctl::path(key, ifname).ok_or_else(|| {
             Error::config(format!("{}: invalid net sysctl key: {key:?}", value.path()))
                 .with_details("only sysctls below net can be set, e.g. net.ipv4.conf.IFNAME.rp_filter")
         })?;
         let text = value.as_str()?.to_owned();
-        match list.iter_mut().find(|sysctl| sysctl.path == path) {
+        match sysctls.iter_mut().find(|sysctl| sysctl.path == path) {
             Some(earlier) if earlier.source == *source => {
                 let what = format!("{}: duplicated sysctl keys are not allowed", value.path());
                 return Err(Error::config(what).with_details(format!("another key also sets {path}")));
             }
             Some(earlier) => *earlier = ParsedSysctl { source: *source, path, value: text },
-            None => list.push(ParsedSysctl { source: *source, path, value: text }),
+            None => sysctls.push(ParsedSysctl { source: *source, path, value: text }),
         }
     }
-    Ok(list.into_iter().map(|sysctl| (sysctl.path, sysctl.value)).collect())
+    Ok(sysctls.into_iter().map(|sysctl| (sysctl.path, sysctl.value)).collect())
 }
 
 fn parse_attributes(request: &Request, sources: &[&Node<'_>]) -> Result<Attributes, Error> {

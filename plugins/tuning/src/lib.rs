@@ -42,8 +42,8 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
-        let is_changed = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
-        for link in result.interfaces.iter_mut().filter(is_changed) {
+        let is_tuned_link = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
+        for link in result.interfaces.iter_mut().filter(is_tuned_link) {
             if let Some(mac) = attributes.mac {
                 link.mac = mac.to_string();
             }

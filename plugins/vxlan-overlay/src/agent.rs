@@ -39,7 +39,7 @@ pub(crate) struct LocalSettings<'a> {
 pub(crate) struct Response {
     /// Whether the agent is from an earlier release, which lists the allowed VXLAN senders in nftables sets that this
     /// plugin's rules do not read.
-    pub(crate) has_previous_layout: bool,
+    pub(crate) has_old_firewall_layout: bool,
     /// The host subnets that the agent has claimed for this host's containers.
     ///
     /// `None` if no subnet is divided between the hosts. Also `None` if the agent has never run; the plugin then
@@ -73,9 +73,9 @@ impl LocalSettings<'_> {
                     ));
             }
             Err(reason) => {
-                let host_subnets = self.read_saved(request, context)?;
+                let host_subnets = self.read_saved_host_subnets(request, context)?;
                 report_missing_agent(request, context, reason)?;
-                return Ok(Response { has_previous_layout: false, host_subnets });
+                return Ok(Response { has_old_firewall_layout: false, host_subnets });
             }
         };
 
@@ -83,8 +83,8 @@ impl LocalSettings<'_> {
             let [msg, details] = ["msg", "details"].map(|key| error.text(key).ok().flatten().unwrap_or_default());
             return Err(Error::config(msg).with_details(details));
         }
-        let has_previous_layout = upgrade::has_previous_layout(&response);
-        Ok(Response { has_previous_layout, host_subnets: parse_host_subnets(&response)? })
+        let has_old_firewall_layout = upgrade::has_old_firewall_layout(&response);
+        Ok(Response { has_old_firewall_layout, host_subnets: parse_host_subnets(&response)? })
     }
 
     /// Returns the subnets that are divided between the hosts, each with the prefix length of its host subnets.
@@ -133,18 +133,19 @@ impl LocalSettings<'_> {
     ///
     /// # Errors
     /// If this host has not claimed a host subnet yet, or another host may have taken that subnet over.
-    fn read_saved(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
+    fn read_saved_host_subnets(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
             // The configuration fixes the host subnets, so none has to be claimed. Still read the agent's
             // state file for the gateway's MAC address, which must not change because the other hosts know it.
-            return Ok(file.and_then(|(_, content)| parse_saved(&content).ok()?));
+            return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
         }
 
         if let Some((path, content)) = file {
             if !self.has_moved(context, &content)
-                && let Some(saved) = parse_saved(&content).map_err(|error| error.context(path.display().to_string()))?
+                && let Some(saved) =
+                    parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
                 && divided
                     .iter()
                     .all(|(subnet, _)| saved.subnets.iter().any(|host_subnet| subnet.contains(host_subnet)))
@@ -209,7 +210,7 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
 
 /// Returns the claimed host subnets from the agent's state file for a network. `None` if the file has no
 /// host subnets, or the claim has expired.
-fn parse_saved(content: &str) -> Result<Option<HostSubnets>, Error> {
+fn parse_saved_host_subnets(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();

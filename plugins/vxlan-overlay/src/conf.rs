@@ -47,7 +47,7 @@ pub struct Overlay {
     pub(crate) sender_devices: Vec<String>,
     /// `unreachable` routes to the subnets of a VPN underlay. They keep VXLAN packets from leaking through the default
     /// route while the VPN is down.
-    pub(crate) last_resorts: Vec<Route>,
+    pub(crate) vpn_unreachable_routes: Vec<Route>,
     /// The container's name, if the runtime has passed one.
     pub(crate) container_name: Option<String>,
     /// The overlay's subnets, and the `ipam` object rewritten to this host's ranges. `None` if the IPAM plugin gets the
@@ -121,7 +121,7 @@ impl Overlay {
         let division = Division {
             local: tunnel.vxlan.local,
             peers: &tunnel.peers.hosts(),
-            by_default: has_control_plane,
+            has_control_plane,
             is_gateway: bridge.is_gateway(),
             pod_network,
             claimed: None,
@@ -149,7 +149,10 @@ impl Overlay {
             underlay: named_device,
             local_device,
             sender_devices,
-            last_resorts: vpn_subnets.iter().map(|subnet| Route::unreachable(&request.network, *subnet)).collect(),
+            vpn_unreachable_routes: vpn_subnets
+                .iter()
+                .map(|subnet| Route::unreachable(&request.network, *subnet))
+                .collect(),
             container_name: container_name(request)?,
             subnets,
             claimed_gateway_mac: claimed.and_then(|claimed| claimed.gateway_mac),
@@ -174,7 +177,7 @@ impl Overlay {
             underlay: None,
             local_device: None,
             sender_devices: Vec::new(),
-            last_resorts: Vec::new(),
+            vpn_unreachable_routes: Vec::new(),
             container_name: None,
             subnets: None,
             claimed_gateway_mac: None,
@@ -195,13 +198,13 @@ impl Overlay {
     /// Otherwise all hosts share one address (anycast gateway), so a container keeps its gateway when it moves to
     /// another host. The drawback is that a host cannot reach containers on other hosts: their replies to the shared
     /// address go to the host on which they run.
-    pub(crate) fn has_own_gateway(&self) -> bool {
+    pub(crate) fn has_gateway_per_host(&self) -> bool {
         self.peers.control_plane().is_some() || self.subnets.is_some()
     }
 
     /// Returns the MAC address of the gateway. Hosts with the same gateway address also have the same MAC address.
     pub(crate) fn gateway_mac(&self) -> Mac {
-        if self.has_own_gateway() {
+        if self.has_gateway_per_host() {
             let last_bytes = match self.vxlan.local {
                 IpAddr::V4(address) => address.to_bits(),
                 IpAddr::V6(address) => address.to_bits() as u32,
@@ -244,7 +247,7 @@ impl Tunnel {
             port,
             local: underlay.local,
             group: peers.group(),
-            underlay: underlay.device,
+            underlay: underlay.bound_index,
             learning: peers.learns(),
         };
         Ok(Self { vxlan, peers, underlay_conf, underlay, mtu })
@@ -281,7 +284,7 @@ impl Tunnel {
         let interfaces = &self.underlay.interfaces;
         // COMPAT(0.1.0-beta): that release's agent writes the allowed VXLAN senders to nftables sets that the current
         // rules do not read. With such an agent, accept VXLAN packets by their incoming interface instead.
-        let has_old_agent = response.is_some_and(|response| response.has_previous_layout);
+        let has_old_agent = response.is_some_and(|response| response.has_old_firewall_layout);
         match self.peers.control_plane() {
             // Encrypted VXLAN packets always arrive on the WireGuard device. Checking that interface is faster than the
             // firewall's alternative: to verify each packet's sender by looking up the route back to it.

@@ -46,10 +46,11 @@ const OWN_KEYS: [&str; 13] = [
 /// All configuration keys of the plugin: the keys of `bridge`, followed by [`OWN_KEYS`].
 const KEYS: [&str; Bridge::KEYS.len() + OWN_KEYS.len()] = {
     let mut keys = [""; Bridge::KEYS.len() + OWN_KEYS.len()];
-    let mut at = 0;
-    while at < keys.len() {
-        keys[at] = if at < Bridge::KEYS.len() { Bridge::KEYS[at] } else { OWN_KEYS[at - Bridge::KEYS.len()] };
-        at += 1;
+    let mut index = 0;
+    while index < keys.len() {
+        keys[index] =
+            if index < Bridge::KEYS.len() { Bridge::KEYS[index] } else { OWN_KEYS[index - Bridge::KEYS.len()] };
+        index += 1;
     }
     keys
 };
@@ -92,7 +93,7 @@ the VXLAN device are deleted with the last container.";
     }
 
     fn network(&self) -> Network {
-        let name = self.device();
+        let vxlan_name = self.device();
         let mut network = self.bridge.network();
         for resource in &mut network.resources {
             if let SharedResource::Link(bridge) = resource {
@@ -113,8 +114,8 @@ the VXLAN device are deleted with the last container.";
             master: Some(self.bridge.device().to_owned()),
             // Disable IPv6 on the VXLAN device. It only forwards the containers' frames, and must not send its own
             // neighbour discovery packets into the overlay.
-            initial_sysctls: vec![(format!("net/ipv6/conf/{name}/disable_ipv6"), "1".to_owned())],
-            ..LinkSpec::new(&name, LinkKind::Vxlan(self.vxlan))
+            initial_sysctls: vec![(format!("net/ipv6/conf/{vxlan_name}/disable_ipv6"), "1".to_owned())],
+            ..LinkSpec::new(&vxlan_name, LinkKind::Vxlan(self.vxlan))
         };
         // Unless remote containers are learned from traffic, the bridge has entries for all of them. It then answers
         // ARP and ND requests itself (`suppress`).
@@ -125,25 +126,29 @@ the VXLAN device are deleted with the last container.";
             flood: self.peers.flood(),
             ..PortFlags::default()
         };
-        network.resources.extend([SharedResource::Link(vxlan), SharedResource::Port { link: name.clone(), flags }]);
+        network
+            .resources
+            .extend([SharedResource::Link(vxlan), SharedResource::Port { link: vxlan_name.clone(), flags }]);
 
         // Remote containers need FDB and neighbour entries. If there is a control plane (`overlay-agent` or EVPN), it
         // adds them, and finds the local containers in the bridge's static entries. Otherwise this plugin adds the
-        // entries from its configuration. `exact` stops the flooding of frames to hosts that are not configured.
+        // entries from its configuration.
         if self.peers.control_plane().is_some() {
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
+            // Without a multicast group, also delete the entries that flood frames to hosts which are not configured.
+            let exact = self.peers.group().is_none();
             network.resources.extend([
-                SharedResource::Fdb { link: name.clone(), entries: self.fdb(), exact: self.peers.group().is_none() },
+                SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), exact },
                 SharedResource::Neighbours { link: self.bridge.device().to_owned(), entries: self.peers.neighbours() },
             ]);
         }
 
         // If the underlay is a VPN, `unreachable` routes keep VXLAN packets off the default route when the VPN is down.
-        network.resources.extend(self.last_resorts.iter().cloned().map(SharedResource::Unreachable));
+        network.resources.extend(self.vpn_unreachable_routes.iter().cloned().map(SharedResource::Unreachable));
         // Bring the VXLAN device up last. A concurrent ADD that finds the device up can then rely on it being
         // configured.
-        network.resources.push(SharedResource::Up { link: name });
+        network.resources.push(SharedResource::Up { link: vxlan_name });
         // With the routing mesh (`ingress`) or Kubernetes pods, keep the network's links after the last local container
         // is gone: the host still forwards connections to containers on other hosts.
         Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress || self.pod_network, ..network }
@@ -238,7 +243,7 @@ impl Overlay {
     /// drops the answers from other hosts, because they contradict that entry.
     fn fdb(&self) -> Vec<FdbEntry> {
         let mut entries = self.peers.fdb();
-        if self.bridge.is_gateway() && self.vxlan.learning && !self.has_own_gateway() {
+        if self.bridge.is_gateway() && self.vxlan.learning && !self.has_gateway_per_host() {
             entries.push(FdbEntry { mac: self.gateway_mac(), vtep: Some(self.vxlan.local) });
         }
         entries

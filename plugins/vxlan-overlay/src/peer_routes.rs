@@ -10,7 +10,7 @@ use model::{Host, LinkName, RouteLookup};
 use crate::errors::{CHECK_FAILED, kernel_error};
 use crate::peers::Peers;
 
-/// Looks up the route to each of the other hosts.
+/// Looks up the route to each peer. The value is `None` for a peer to which this host has no route.
 pub(crate) fn look_up_routes(host: &dyn Host, peers: &Peers) -> Result<BTreeMap<IpAddr, Option<RouteLookup>>, Error> {
     let mut routes = BTreeMap::new();
     for peer in peers.hosts().into_iter().filter(|peer| !peer.is_multicast()) {
@@ -37,7 +37,7 @@ pub(crate) fn path_mtu(
 ) -> Result<Option<u32>, Error> {
     let mut smallest = None;
     // Most peers are reached through the same interface, so look up each interface once.
-    let mut by_link: BTreeMap<u32, Option<u32>> = BTreeMap::new();
+    let mut mtu_by_link: BTreeMap<u32, Option<u32>> = BTreeMap::new();
     for (peer, route) in routes.iter().filter(|(_, route)| !is_local(route)) {
         let Some(route) = route else {
             let text = format!("peers: this host has no route to {peer}");
@@ -54,7 +54,7 @@ pub(crate) fn path_mtu(
         let mut route_mtu = Some(route.mtu).filter(|&mtu| mtu != 0);
         if route_mtu.is_none() {
             for link in std::iter::once(&route.link).chain(&route.others) {
-                let mtu = match by_link.entry(*link) {
+                let mtu = match mtu_by_link.entry(*link) {
                     Entry::Occupied(occupied) => *occupied.get(),
                     Entry::Vacant(vacant) => {
                         let link = host.link(&LinkName::Index(*link)).map_err(kernel_error)?;

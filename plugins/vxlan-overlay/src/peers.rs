@@ -45,14 +45,15 @@ impl Peers {
         let neighbours = parse_neighbours(&conf, &fdb)?;
 
         let is_static = is_set(&conf, "fdb") || is_set(&conf, "neighbours");
-        let given = [
+        let exclusive_keys = [
             ("controlPlane", control_plane.is_some()),
             ("group", group.is_some()),
             ("peers", !hosts.is_empty()),
             ("fdb", is_static),
         ];
-        let given: Vec<&str> = given.into_iter().filter(|(_, is_given)| *is_given).map(|(key, _)| key).collect();
-        if let [first, second, ..] = given[..] {
+        let given_keys: Vec<&str> =
+            exclusive_keys.into_iter().filter(|(_, is_given)| *is_given).map(|(key, _)| key).collect();
+        if let [first, second, ..] = given_keys[..] {
             return Err(conf
                 .key_error(first, format!("cannot be used together with {second}"))
                 .with_details("each of them says how hosts find each other; remove one of the keys"));

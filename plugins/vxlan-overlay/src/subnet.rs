@@ -47,9 +47,9 @@ pub(crate) struct Division<'a> {
     pub(crate) local: IpAddr,
     /// The tunnel addresses of the other hosts that the configuration lists.
     pub(crate) peers: &'a [IpAddr],
-    /// Whether a subnet is divided between the hosts even if its range does not set the key `hostPrefix`. This is true
-    /// for networks with a control plane (`overlay-agent` or EVPN).
-    pub(crate) by_default: bool,
+    /// Whether the network has a control plane (`overlay-agent` or EVPN). A subnet is then divided between the hosts
+    /// even without the key `hostPrefix`.
+    pub(crate) has_control_plane: bool,
     /// Whether the host is the gateway of its containers.
     pub(crate) is_gateway: bool,
     /// Whether this is a Kubernetes pod network.
@@ -74,23 +74,23 @@ impl Division<'_> {
 
         let mut subnets =
             Subnets { network: Vec::new(), host: Vec::new(), divided: Vec::new(), ipam: ipam.value().clone() };
-        let mut sets = Vec::new();
+        let mut range_sets = Vec::new();
         if ipam.cidr("subnet")?.is_some() {
-            sets.push(Json::Array(self.ranges(&ipam, &mut subnets)?));
+            range_sets.push(Json::Array(self.convert_range(&ipam, &mut subnets)?));
         }
         for set in ipam.list("ranges")? {
             let ranges = set.as_list()?;
-            let ranges = ranges.iter().map(|range| self.ranges(range, &mut subnets));
-            sets.push(Json::Array(ranges.collect::<Result<Vec<_>, _>>()?.concat()));
+            let ranges = ranges.iter().map(|range| self.convert_range(range, &mut subnets));
+            range_sets.push(Json::Array(ranges.collect::<Result<Vec<_>, _>>()?.concat()));
         }
 
-        if subnets.host.is_empty() && !self.by_default {
+        if subnets.host.is_empty() && !self.has_control_plane {
             return Ok(None);
         }
         for key in RANGE_KEYS {
             subnets.ipam.remove(key);
         }
-        subnets.ipam.set("ranges", Json::Array(sets));
+        subnets.ipam.set("ranges", Json::Array(range_sets));
         Ok(Some(subnets))
     }
 
@@ -99,7 +99,7 @@ impl Division<'_> {
     ///
     /// Each returned range keeps the overlay's whole `subnet`, and is limited only by `rangeStart` and `rangeEnd`. So a
     /// container that moves here from another host can still request its old address.
-    fn ranges(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
+    fn convert_range(&self, range: &Node<'_>, subnets: &mut Subnets) -> Result<Vec<Json>, Error> {
         let subnet = range.required_cidr("subnet")?;
         subnets.network.push(subnet.trunc());
         let start = range.ip("rangeStart")?;
@@ -107,13 +107,14 @@ impl Division<'_> {
         let gateway = range.ip("gateway")?;
         let prefix = range.number("hostPrefix", 1..=128_u8)?;
 
-        // Use the range as configured if it has `rangeStart` or `rangeEnd`. Do the same if neither `hostPrefix` nor a
-        // control plane asks for dividing the subnet between the hosts.
-        if start.is_some() || end.is_some() || (prefix.is_none() && !self.by_default) {
+        // A range that is not divided between the hosts is used as configured.
+        let has_bounds = start.is_some() || end.is_some();
+        let wants_division = prefix.is_some() || self.has_control_plane;
+        if has_bounds || !wants_division {
             // With a control plane, each host needs its own gateway address. `rangeStart` differs between the hosts, so
             // use it as the gateway unless `gateway` is set.
-            let host_gateway = if self.by_default && self.is_gateway { start } else { None };
-            if self.by_default {
+            let host_gateway = if self.has_control_plane && self.is_gateway { start } else { None };
+            if self.has_control_plane {
                 // Record the range, so that `overlay-agent` can detect another host that assigns the same addresses.
                 // That happens if both hosts ran `cnm network create` with the same `--ip-range`.
                 let first = start.unwrap_or(subnet.network());
@@ -229,9 +230,9 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
     let mut ranges = Vec::new();
     for address in used.into_iter().filter(|address| *address <= last) {
         if first < address {
-            ranges.push((first, add(address, -1)));
+            ranges.push((first, offset_address(address, -1)));
         }
-        first = add(address, 1);
+        first = offset_address(address, 1);
     }
     if first <= last {
         ranges.push((first, last));
@@ -240,7 +241,7 @@ fn free_ranges(host_subnet: IpNet, used: &[IpAddr]) -> Vec<(IpAddr, IpAddr)> {
 }
 
 /// Returns `address` plus `offset`.
-fn add(address: IpAddr, offset: i8) -> IpAddr {
+fn offset_address(address: IpAddr, offset: i8) -> IpAddr {
     match address {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits().wrapping_add_signed(offset.into())).into(),
@@ -251,7 +252,7 @@ fn add(address: IpAddr, offset: i8) -> IpAddr {
 /// looks like a broadcast address.
 fn last_address(host_subnet: IpNet) -> IpAddr {
     match host_subnet.broadcast() {
-        last @ IpAddr::V4(_) => add(last, -1),
+        last @ IpAddr::V4(_) => offset_address(last, -1),
         last @ IpAddr::V6(_) => last,
     }
 }

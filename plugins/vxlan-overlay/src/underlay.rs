@@ -31,7 +31,7 @@ pub(crate) struct Underlay {
     /// of a dummy device.
     pub(crate) interfaces: Vec<String>,
     /// Index of the interface that sends the packets, or 0 if the routing table decides.
-    pub(crate) device: u32,
+    pub(crate) bound_index: u32,
     /// The MTU between the hosts, in bytes. `None` if it is unknown.
     pub(crate) mtu: Option<u32>,
     /// The subnets that are reachable only through a VPN. While the VPN is down, packets to them must not leak through
@@ -99,7 +99,7 @@ impl UnderlayConf {
     pub(crate) const fn local_source(&self, underlay: &Underlay) -> LocalSource {
         if self.is_default() {
             LocalSource::Default
-        } else if self.local.is_none() && underlay.device != 0 {
+        } else if self.local.is_none() && underlay.bound_index != 0 {
             LocalSource::Interface
         } else {
             LocalSource::Fixed
@@ -131,8 +131,8 @@ impl UnderlayConf {
         }
         // `underlay` may name lo or a dummy device that holds the tunnel address. Do not bind the VXLAN device to such
         // an interface, because it cannot send packets to other hosts.
-        let bound = device.filter(reaches_other_hosts);
-        if peers.group().is_some() && bound.is_none() {
+        let bound_device = device.filter(reaches_other_hosts);
+        if peers.group().is_some() && bound_device.is_none() {
             return Err(request
                 .conf()
                 .key_error("group", "`underlay` must be an interface")
@@ -146,26 +146,26 @@ impl UnderlayConf {
 
         // Find the interfaces that lead to the other hosts. The MTU of these interfaces is the fallback if `path_mtu`
         // is unknown.
-        let interfaces = match bound.as_ref().or(local_device.as_ref()) {
+        let interfaces = match bound_device.as_ref().or(local_device.as_ref()) {
             Some(device) => vec![device.clone()],
-            None if path_mtu.is_none() => uplinks(host)?,
+            None if path_mtu.is_none() => default_route_links(host)?,
             None => Vec::new(),
         };
         // A VXLAN device that is bound to an interface sends only through it, so that interface also limits the MTU.
-        let mtu = if bound.is_some() || path_mtu.is_none() {
+        let mtu = if bound_device.is_some() || path_mtu.is_none() {
             interfaces.iter().map(|link| link.mtu).chain(path_mtu).min()
         } else {
             path_mtu
         };
 
-        let vpn_subnets = match bound.as_ref().or(local_device.as_ref()).filter(|device| is_vpn(device)) {
+        let vpn_subnets = match bound_device.as_ref().or(local_device.as_ref()).filter(|device| is_vpn(device)) {
             Some(device) => vpn_subnets(command, host, device, local)?,
             None => BTreeSet::new(),
         };
-        let device = bound.map_or(0, |device| device.index);
+        let bound_index = bound_device.map_or(0, |device| device.index);
         let interfaces = interfaces.into_iter().map(|link| link.name).collect();
         let local_device = local_device.map(|link| link.name);
-        Ok(Underlay { local, named_device, local_device, interfaces, device, mtu, vpn_subnets })
+        Ok(Underlay { local, named_device, local_device, interfaces, bound_index, mtu, vpn_subnets })
     }
 
     /// Looks up the interface that the configuration selects by `underlay` or `encrypted`, if any.
@@ -192,10 +192,10 @@ impl UnderlayConf {
     ) -> Result<(IpAddr, Link), Error> {
         if self.local.is_none()
             && let Some(address) = preferred
-            && let Some(holder) = device_with_address(host, address)?
-            && device.is_none_or(|named| named.index == holder.index)
+            && let Some(local_device) = device_with_address(host, address)?
+            && device.is_none_or(|named| named.index == local_device.index)
         {
-            return Ok((address, holder));
+            return Ok((address, local_device));
         }
         if self.is_default() {
             return default_address(command, host, peers);
@@ -287,7 +287,7 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
 }
 
 /// Returns the interfaces of the default routes.
-fn uplinks(host: &dyn Host) -> Result<Vec<Link>, Error> {
+fn default_route_links(host: &dyn Host) -> Result<Vec<Link>, Error> {
     let routes = host.default_routes().map_err(kernel_error)?;
     let indexes: BTreeSet<u32> = routes.iter().map(|route| route.link).collect();
     let links = indexes.into_iter().map(|index| host.link(&LinkName::Index(index)).map_err(kernel_error));
@@ -331,11 +331,12 @@ fn vpn_subnets(command: Command, host: &dyn Host, vpn: &Link, local: IpAddr) -> 
         let routes = host.routes(vpn.index).map_err(kernel_error)?.into_iter().map(|route| route.dst);
         // Skip prefixes shorter than /8: VPNs use them to override the default route, and the host must still reach
         // those destinations while the VPN is down.
-        subnets.extend(
-            routes.filter(|dst| {
-                dst.prefix_len() == dst.max_prefix_len() || (dst.contains(&local) && dst.prefix_len() >= 8)
-            }),
-        );
+        for destination in routes {
+            let is_single_address = destination.prefix_len() == destination.max_prefix_len();
+            if is_single_address || (destination.contains(&local) && destination.prefix_len() >= 8) {
+                subnets.insert(destination);
+            }
+        }
     }
     // Omit this host's own address, and the other address family.
     subnets.retain(|net| net.addr() != local && net.addr().is_ipv4() == local.is_ipv4());

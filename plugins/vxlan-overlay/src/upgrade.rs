@@ -6,7 +6,7 @@ use model::{Context, FIREWALL_LAYOUT, LinkKind, Vxlan, preferred_host_subnet};
 
 /// Returns whether a response comes from an older agent, such as 0.1.0-beta. Such an agent lists the allowed VXLAN
 /// senders in nftables sets that this plugin's rules do not read.
-pub(crate) fn has_previous_layout(response: &Node<'_>) -> bool {
+pub(crate) fn has_old_firewall_layout(response: &Node<'_>) -> bool {
     response.number("firewallLayout", 0..=u32::MAX).ok().flatten() < Some(FIREWALL_LAYOUT)
 }
 
