@@ -1,9 +1,6 @@
 //! `cnm upgrade`: switches systemd, the daemons and the running containers to the installed version.
 
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use cni::Error;
 use libcni::repair::RepairMode;
@@ -12,25 +9,13 @@ use networks::default_drop::default_drop_chains;
 use networks::repair::mark_endpoints::mark_endpoints;
 use networks::upgrade::{FirewallUpgrade, find_cut_off_networks};
 use serde_json::json;
-use system::daemon::{UPGRADE_INTERVAL, has_systemd};
-use system::file::is_same_file;
 use system::process::{Call, run};
-use system::programs::{is_own_binary, is_own_daemon};
-use system::running::{self, RunningProcess, Signal};
-use system::upgrade::Relaunch;
-use system::wait::wait_until;
+use system::programs::is_own_binary;
 
 use super::repair::repair_containers;
-use crate::installation::units::{AGENT_UNIT, REPAIR_UNIT, systemctl};
+use crate::installation::daemons::replace_daemons;
 use crate::installation::warn;
 use crate::output::{Output, Style};
-
-/// How long a daemon may need to execute its new binary, or a supervisor to start it again.
-const RESTART_TIMEOUT: Duration = UPGRADE_INTERVAL.saturating_mul(3);
-/// How long a new process of the DNS daemon `cnm-resolver` may need to take over the old process's sockets.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often to poll the daemons' processes. No event reports that a process has executed a new binary.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The command that runs an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,34 +84,6 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     Ok(Output::new(text, json))
 }
 
-/// Restarts the systemd units, and replaces each daemon that runs an old binary. Returns the replaced daemons.
-fn replace_daemons() -> Result<Vec<String>, Error> {
-    if has_systemd() {
-        // Restart the services, because a changed unit file takes effect only at the next start.
-        let results = [systemctl(&["daemon-reload"]).map(drop), try_restart(AGENT_UNIT), try_restart(REPAIR_UNIT)];
-        results.into_iter().filter_map(Result::err).for_each(|error| {
-            eprintln!("warning: cannot restart cnm's services: {error}; correct that, and run `cnm upgrade`")
-        });
-    }
-
-    let processes = running::list().map_err(|error| {
-        Error::internal(format!("cannot list the processes in /proc: {error}"))
-            .with_details("daemons may still run the previous version; make /proc readable, and run `cnm upgrade`")
-    })?;
-    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
-    // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.
-    wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
-    let mut replaced = Vec::new();
-    for daemon in daemons {
-        let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
-        match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
-            Ok(()) => replaced.push(name),
-            Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart that process"),
-        }
-    }
-    Ok(replaced)
-}
-
 /// Returns the cnm version of the `firewall` plugin in `plugin_dir`, or `None` if the plugin is missing or not cnm's.
 pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     let plugin = plugin_dir.join("firewall");
@@ -137,125 +94,4 @@ pub(super) fn installed_version(plugin_dir: &Path) -> Option<String> {
     let output = run(&Call::new(&plugin)).ok()?;
     let first_line = str::from_utf8(&output.stderr).ok()?.lines().next()?;
     Some(first_line.rsplit_once("+cnm")?.1.to_owned())
-}
-
-/// Restarts a unit if it is active. `systemctl try-restart` is unsuitable, because it fails for a missing unit.
-fn try_restart(unit: &str) -> io::Result<()> {
-    if systemctl(&["is-active", unit]).is_ok() { systemctl(&["restart", unit]).map(drop) } else { Ok(()) }
-}
-
-/// The daemons that an upgrade replaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum DaemonKind {
-    Resolver,
-    Dhcp,
-    Agent,
-}
-
-/// A daemon whose binary was replaced.
-struct OldDaemon {
-    kind: DaemonKind,
-    process: RunningProcess,
-    /// The path of the new binary.
-    program: PathBuf,
-}
-
-impl OldDaemon {
-    /// Returns `Some` if `process` is a cnm daemon whose binary was replaced. The daemon must either run as root
-    /// outside of containers, or be a rootless user's `cnm-resolver`.
-    fn of(process: RunningProcess) -> Option<Self> {
-        let mut program = deleted_binary(&process)?;
-        let kind = match program.file_name()?.to_str()? {
-            dns::PROGRAM => DaemonKind::Resolver,
-            "overlay-agent" => DaemonKind::Agent,
-            "dhcp" | "cnm-plugins" if process.arguments().first()? == "daemon" => DaemonKind::Dhcp,
-            _ => return None,
-        };
-        if kind == DaemonKind::Dhcp {
-            // Leave the reference plugin's DHCP daemon alone: a restart would lose its leases.
-            if !is_own_binary(&process.path("exe")).ok()? {
-                return None;
-            }
-            // The multicall binary `cnm-plugins` selects the plugin by the name under which it is started.
-            program.set_file_name("dhcp");
-        }
-
-        // The process may belong to a container that has its own cnm at the same path. So check that the path leads to
-        // the same file below `/proc/PID/root`.
-        let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
-        let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
-        // A systemd service of the host may have its own mount namespace, for example because of `ProtectHome=`.
-        let is_on_host = if runs_as_root {
-            process.shares_namespace("user")
-                && process.shares_namespace("net")
-                && (process.shares_namespace("mnt") || main_process_of_service(&process).is_some())
-        } else {
-            kind == DaemonKind::Resolver
-        };
-        // Check that the new binary is cnm's, because another project may have installed a file at the same path.
-        let is_replaceable =
-            has_same_binary && is_on_host && process.shares_namespace("pid") && is_own_daemon(&program);
-        is_replaceable.then_some(Self { kind, process, program })
-    }
-
-    fn is_still_old(&self) -> bool {
-        deleted_binary(&self.process).is_some()
-    }
-
-    /// Restarts the daemon with its new binary.
-    ///
-    /// COMPAT(0.1.0): daemons of 0.1.0 and older keep running their old binary. Newer daemons restart by themselves.
-    fn replace(&self) -> io::Result<()> {
-        let Self { kind, process, program } = self;
-        // A new resolver takes over the sockets of the old one, and ends it.
-        if *kind == DaemonKind::Resolver && process.shares_namespace("user") {
-            return dns::start_resolver(program).map_err(io::Error::other);
-        }
-        // This resolver belongs to a rootless user, so start the new resolver as that user and in the same namespaces.
-        if *kind == DaemonKind::Resolver {
-            Relaunch::of(process, program)?.start()?;
-            let has_ended = wait_until(TAKEOVER_TIMEOUT, POLL_INTERVAL, || !self.is_still_old());
-            return if has_ended {
-                Ok(())
-            } else {
-                Err(io::Error::other("the new DNS resolver has not taken over the old one's sockets"))
-            };
-        }
-        if let Some(unit) = main_process_of_service(process) {
-            return systemctl(&["restart", &unit]).map(drop);
-        }
-
-        let arguments = process.arguments();
-        let relaunch = Relaunch::of(process, program)?;
-        process.end(Signal::SIGTERM)?;
-        let words: Vec<&str> = arguments.iter().filter_map(|word| word.to_str()).collect();
-        if let ["daemon", "-socketpath", socket, "-listener", _] = words[..] {
-            // The `dhcp` plugin starts its daemon with these command-line arguments, so restart the daemon as the
-            // plugin would.
-            return dhcp::start_daemon(program, Path::new(socket));
-        }
-
-        // Wait for a supervisor to restart the daemon. If none does, the daemon was started by hand, so relaunch it.
-        let is_successor = |other: RunningProcess| {
-            is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
-        };
-        let is_restarted =
-            wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || running::list().is_ok_and(|mut all| all.any(is_successor)));
-        if is_restarted { Ok(()) } else { relaunch.start() }
-    }
-}
-
-/// Returns the former path of a process's binary, if the binary was deleted or replaced.
-fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
-    Some(fs::read_link(process.path("exe")).ok()?.to_str()?.strip_suffix(" (deleted)")?.into())
-}
-
-/// Returns the name of the systemd service that has `process` as its main process.
-fn main_process_of_service(process: &RunningProcess) -> Option<String> {
-    let unit = process.service()?;
-    if !has_systemd() {
-        return None;
-    }
-    let main = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
-    (main.trim() == process.id().to_string()).then_some(unit)
 }

@@ -1,6 +1,7 @@
 //! Installs cnm's files, backs up the plugins that they replace, and records everything for `cnm uninstall`.
 
 mod backups;
+pub(crate) mod daemons;
 pub(crate) mod hidden;
 mod transaction;
 pub(crate) mod units;

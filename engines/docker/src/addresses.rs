@@ -22,9 +22,10 @@ use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
 use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
+use crate::advice::command;
 use crate::clean_up::{disconnect, disconnect_ended, find_saved, is_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
-use crate::network::{command, complete, with_subnet};
+use crate::network::{complete, with_subnet};
 use crate::{api, requester};
 
 /// The IPv6 subnet that an error message suggests if the user has given none.

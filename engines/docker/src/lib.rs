@@ -11,6 +11,7 @@
 //! `ingress`, the plugin `portmap` also publishes the ports on all hosts.
 
 mod addresses;
+mod advice;
 mod api;
 mod before_27;
 mod clean_up;
@@ -19,6 +20,7 @@ mod endpoint;
 mod http;
 mod messages;
 mod network;
+mod network_checks;
 mod requester;
 #[cfg(test)]
 mod tests;
@@ -61,7 +63,7 @@ fn serve() -> Result<(), Error> {
     if connection.local_addr().is_err() {
         // Suggest a `docker network create` command. Given no subnets (`&[]`), `command` picks a free one.
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
-            .with_details(format!("use it with: {}", network::command(&runtime, &[], &NetworkSettings::default()))));
+            .with_details(format!("use it with: {}", advice::command(&runtime, &[], &NetworkSettings::default()))));
     }
 
     // Block termination signals. Ctrl-C or `systemctl stop` then kills only the CNI plugin that runs as a child

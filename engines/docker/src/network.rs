@@ -18,45 +18,22 @@ use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use networks::cluster::definitions;
 use networks::connect::mistakes::warn_of_missing_cluster;
-use networks::create::checks::{check_bridge, check_bursts, check_configuration, complete_subnets, has_dns};
+use networks::create::checks::{check_bridge, check_bursts, check_configuration, has_dns};
 use networks::engines::multi_engine;
-use networks::new_network::error::Cause;
-use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
-use networks::privileges::quote;
+use networks::new_network::NewNetwork;
 use networks::remove::{IfInUse, remove_network};
 use networks::store::docker::{self as saved, DockerNetwork};
-use networks::store::subnets::{self, find_overlap};
 use networks::{ingress, store};
 use serde_json::{Value, json};
 use system::wait::try_wait_until;
 
 use crate::api;
 use crate::clean_up::{disconnect, is_endpoint};
-use crate::messages::{DRIVER, NetworkRequest, NetworkSettings};
+use crate::messages::{NetworkRequest, NetworkSettings};
+use crate::network_checks::{
+    check_inherited_options, check_ipam_driver, check_one_subnet_per_family, check_options, check_subnets_are_free,
+};
 
-/// The pools from which Docker's built-in IPAM driver takes a subnet if the user gives no `--subnet`.
-const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
-/// The network options that have no effect with Docker and are refused, with the advice for the error message.
-const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
-    (
-        &["com.docker.network.bridge.host_binding_ipv4"],
-        "name the address of each port: docker run -p 127.0.0.1:8080:80",
-    ),
-    (
-        &[
-            "com.docker.network.host_ipv4",
-            "com.docker.network.host_ipv6",
-            "outbound_addr4",
-            "outbound_addr6",
-            "com.docker.network.bridge.trusted_host_interfaces",
-        ],
-        "containers reach other machines through the network docker_gwbridge: set the option on that network",
-    ),
-    (
-        &[INTERFACE_PREFIX],
-        "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
-    ),
-];
 /// The longest time that Docker may need after `CreateNetwork` until its API lists the network.
 const CREATION_TIME: Duration = Duration::from_secs(60);
 /// How often to poll Docker's API for a new network.
@@ -113,84 +90,10 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     new.write().map(|()| json!({}))
 }
 
-/// Checks that the user has selected cnm's IPAM driver. The error shows the correct `docker network create` command.
-fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, subnets: &[IpNet]) -> Result<(), Error> {
-    if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
-        return Ok(());
-    }
-    let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
-    Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
-        .with_details(format!("use: {}", command(runtime, &chosen_subnets, &request.settings))))
-}
-
-/// Checks that an overlay has at most one IPv4 and one IPv6 subnet. `subnets` must be grouped by IP family.
-fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error> {
-    let same_family = subnets.windows(2).find(|pair| pair[0].addr().is_ipv4() == pair[1].addr().is_ipv4());
-    let Some([first, second]) = same_family else { return Ok(()) };
-    let msg = format!("subnets {first} and {second}: an overlay can have only one IPv4 and one IPv6 subnet");
-    Err(Error::config(msg).with_details("use one larger subnet"))
-}
-
 /// Whether an existing Docker network with this driver uses one of `subnets`.
 fn is_any_used_by_docker(subnets: &[IpNet]) -> bool {
     let docker_networks = saved::read_all().into_iter().filter_map(|(_, network)| network.ok());
     docker_networks.flat_map(|network| network.subnets).any(|subnet| subnets.contains(&subnet))
-}
-
-/// Checks that the subnets of a new Docker network are not already in use.
-fn check_subnets_are_free(
-    runtime: &Runtime,
-    name: &str,
-    new: &DockerNetwork,
-    networks: &[NetworkConfig],
-) -> Result<(), Error> {
-    let families = Families {
-        v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
-        v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
-    };
-    let subnets = new.to_new_network().subnets;
-    // Call `complete_subnets` only for its overlap check: every enabled family already has a subnet.
-    match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
-        Ok(_) => Ok(()),
-        // Replace the error's advice to omit `--subnet`: with Docker, an overlay requires `--subnet`.
-        Err(failure) if failure.cause == Cause::SubnetInUse => {
-            Err(failure.error.with_details("choose another --subnet"))
-        }
-        Err(failure) => Err(failure.error),
-    }
-}
-
-/// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
-///
-/// `stated` has the settings from `docker network create`. `joined` has these settings plus the settings inherited from
-/// the existing overlay. An inherited restriction has no effect, because Docker's containers reach other machines
-/// through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the restriction in
-/// `docker network create`:
-///
-/// - `--internal` makes Docker enforce the restriction itself.
-/// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
-fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
-    let name = &joined.name;
-    if stated.internal {
-        return Ok(());
-    }
-    if joined.internal {
-        return Err(Error::config(format!("network {name} is internal, but Docker has created it without --internal"))
-            .with_details("remove it in Docker, and create it again with --internal"));
-    }
-
-    let stated = cluster_options(&stated.options);
-    let joined = cluster_options(&joined.options);
-    for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
-        if let Some(value) = joined.get(option) {
-            let msg =
-                format!("network {name} has {option}={value}, but Docker's containers go out through docker_gwbridge");
-            return Err(Error::config(msg).with_details(format!(
-                "to accept that the option has no effect in Docker, create the network with -o {option}={value}"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Finds the overlay with exactly these subnets that `cnm` or podman has created.
@@ -198,17 +101,6 @@ fn find_overlay_with<'a>(networks: &'a [NetworkConfig], subnets: &[IpNet]) -> Op
     let subnets = BTreeSet::from_iter(subnets.iter().copied());
     let mut overlays = networks.iter().filter(|network| multi_engine::is_joinable(network, Origin::Docker));
     overlays.find(|network| BTreeSet::from_iter(network.ip_subnets()) == subnets)
-}
-
-/// Refuses options that cannot work with Docker, which handles published ports, outbound traffic and interface names
-/// itself.
-fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
-    for (names, instead) in OPTIONS_OF_DOCKER {
-        if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
-            return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
-        }
-    }
-    Ok(())
 }
 
 /// Advertises a new network with its options to the cluster, and lets this host publish the network's ingress ports.
@@ -400,36 +292,4 @@ pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
             let _ = complete(runtime, network);
         }
     }
-}
-
-/// Whether a subnet is in Docker's default address pools, and so was probably not chosen by the user.
-fn is_in_dockers_pools(subnet: &IpNet) -> bool {
-    DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))
-}
-
-/// Returns a complete `docker network create` command for error messages. Suggests a free IPv4 subnet if `subnets` has
-/// none.
-pub(crate) fn command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSettings) -> String {
-    let free = if subnets.iter().any(|subnet| subnet.addr().is_ipv4()) { None } else { free_subnet(runtime) };
-    let mut command = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER}");
-    free.iter().chain(subnets).for_each(|subnet| command.push_str(&format!(" --subnet {subnet}")));
-    if subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
-        command.push_str(" --ipv6");
-    }
-    if settings.internal {
-        command.push_str(" --internal");
-    }
-    for (name, value) in &settings.options {
-        command.push_str(&format!(" -o {}", quote(&format!("{name}={value}"))));
-    }
-    command + " NAME"
-}
-
-/// Returns a /16 subnet that overlaps neither this host's subnets nor any network.
-fn free_subnet(runtime: &Runtime) -> Option<IpNet> {
-    let networks = store::read_networks(runtime).unwrap_or_default().networks;
-    let mut used = subnets::of_networks(&networks, &runtime.config_dir);
-    used.extend(subnets::of_host().unwrap_or_default());
-    let subnets = (94..=254).filter_map(|number| format!("10.{number}.0.0/16").parse().ok());
-    subnets.into_iter().find(|subnet| find_overlap(&used, subnet).is_none())
 }

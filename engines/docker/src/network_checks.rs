@@ -1,0 +1,130 @@
+//! Checks the subnets and options of `docker network create`.
+
+use std::collections::BTreeMap;
+
+use cni::Error;
+use ipnet::IpNet;
+use libcni::configuration::NetworkConfig;
+use libcni::runtime::Runtime;
+use networks::create::checks::complete_subnets;
+use networks::new_network::error::Cause;
+use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
+use networks::store::docker::DockerNetwork;
+
+use crate::advice::command;
+use crate::messages::{DRIVER, NetworkRequest};
+
+/// The pools from which Docker's built-in IPAM driver takes a subnet if the user gives no `--subnet`.
+const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
+
+/// The network options that have no effect with Docker and are refused, with the advice for the error message.
+const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
+    (
+        &["com.docker.network.bridge.host_binding_ipv4"],
+        "name the address of each port: docker run -p 127.0.0.1:8080:80",
+    ),
+    (
+        &[
+            "com.docker.network.host_ipv4",
+            "com.docker.network.host_ipv6",
+            "outbound_addr4",
+            "outbound_addr6",
+            "com.docker.network.bridge.trusted_host_interfaces",
+        ],
+        "containers reach other machines through the network docker_gwbridge: set the option on that network",
+    ),
+    (
+        &[INTERFACE_PREFIX],
+        "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
+    ),
+];
+
+/// Checks that the user has selected cnm's IPAM driver. The error shows the correct `docker network create` command.
+pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, subnets: &[IpNet]) -> Result<(), Error> {
+    if request.ipv4.iter().chain(&request.ipv6).all(|data| data.address_space == DRIVER) {
+        return Ok(());
+    }
+    let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
+    Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
+        .with_details(format!("use: {}", command(runtime, &chosen_subnets, &request.settings))))
+}
+
+/// Checks that an overlay has at most one IPv4 and one IPv6 subnet. `subnets` must be grouped by IP family.
+pub(crate) fn check_one_subnet_per_family(subnets: &[IpNet]) -> Result<(), Error> {
+    let same_family = subnets.windows(2).find(|pair| pair[0].addr().is_ipv4() == pair[1].addr().is_ipv4());
+    let Some([first, second]) = same_family else { return Ok(()) };
+    let msg = format!("subnets {first} and {second}: an overlay can have only one IPv4 and one IPv6 subnet");
+    Err(Error::config(msg).with_details("use one larger subnet"))
+}
+
+/// Checks that the subnets of a new Docker network are not already in use.
+pub(crate) fn check_subnets_are_free(
+    runtime: &Runtime,
+    name: &str,
+    new: &DockerNetwork,
+    networks: &[NetworkConfig],
+) -> Result<(), Error> {
+    let families = Families {
+        v4: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv4())),
+        v6: Some(new.subnets.iter().any(|subnet| subnet.addr().is_ipv6())),
+    };
+    let subnets = new.to_new_network().subnets;
+    // Call `complete_subnets` only for its overlap check: every enabled family already has a subnet.
+    match complete_subnets(runtime, name, Driver::Overlay, subnets, families, networks) {
+        Ok(_) => Ok(()),
+        // Replace the error's advice to omit `--subnet`: with Docker, an overlay requires `--subnet`.
+        Err(failure) if failure.cause == Cause::SubnetInUse => {
+            Err(failure.error.with_details("choose another --subnet"))
+        }
+        Err(failure) => Err(failure.error),
+    }
+}
+
+/// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
+///
+/// `stated` has the settings from `docker network create`. `joined` has these settings plus the settings inherited from
+/// the existing overlay. An inherited restriction has no effect, because Docker's containers reach other machines
+/// through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the restriction in
+/// `docker network create`:
+///
+/// - `--internal` makes Docker enforce the restriction itself.
+/// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
+pub(crate) fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
+    let name = &joined.name;
+    if stated.internal {
+        return Ok(());
+    }
+    if joined.internal {
+        return Err(Error::config(format!("network {name} is internal, but Docker has created it without --internal"))
+            .with_details("remove it in Docker, and create it again with --internal"));
+    }
+
+    let stated = cluster_options(&stated.options);
+    let joined = cluster_options(&joined.options);
+    for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
+        if let Some(value) = joined.get(option) {
+            let msg =
+                format!("network {name} has {option}={value}, but Docker's containers go out through docker_gwbridge");
+            return Err(Error::config(msg).with_details(format!(
+                "to accept that the option has no effect in Docker, create the network with -o {option}={value}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses options that cannot work with Docker, which handles published ports, outbound traffic and interface names
+/// itself.
+pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
+    for (names, instead) in OPTIONS_OF_DOCKER {
+        if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
+            return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a subnet is in Docker's default address pools, and so was probably not chosen by the user.
+fn is_in_dockers_pools(subnet: &IpNet) -> bool {
+    DOCKERS_POOLS.iter().any(|pool| pool.parse::<IpNet>().is_ok_and(|pool| pool.contains(subnet)))
+}
