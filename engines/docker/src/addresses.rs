@@ -22,10 +22,10 @@ use networks::store::docker::{PLACEHOLDER, PLACEHOLDER_IFNAME};
 use serde_json::{Value, json};
 use vxlan_overlay::Overlay;
 
-use crate::advice::command;
-use crate::clean_up::{disconnect, disconnect_ended, find_saved, is_endpoint};
+use crate::advice::suggest_create_command;
+use crate::clean_up::{disconnect, disconnect_ended, find_attachment, is_docker_endpoint};
 use crate::messages::{AddressRequest, DRIVER, NetworkSettings, PoolRequest};
-use crate::network::{complete, with_subnet};
+use crate::network::{complete_from_api, find_by_subnet};
 use crate::{api, requester};
 
 /// The IPv6 subnet that an error message suggests if the user has given none.
@@ -40,7 +40,7 @@ pub(crate) fn request_pool(runtime: &Runtime, request: &PoolRequest) -> Result<V
     let Some(subnet) = request.pool.filter(|subnet| !subnet.network().is_unspecified()) else {
         let kind = if request.v6 { "an IPv6 subnet" } else { "a subnet" };
         let examples: Vec<IpNet> = if request.v6 { IPV6_EXAMPLE.parse().into_iter().collect() } else { Vec::new() };
-        let command = command(runtime, &examples, &NetworkSettings::default());
+        let command = suggest_create_command(runtime, &examples, &NetworkSettings::default());
         return Err(Error::config(format!("an overlay needs {kind}, the same on all hosts"))
             .with_details(format!("for example: {command}")));
     };
@@ -67,12 +67,12 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 
     // Find the network that `CreateNetwork` has saved. There is none if the user has combined cnm's IPAM driver with
     // another network driver, such as Docker's `bridge`.
-    let Some(network) = with_subnet(subnet)? else {
+    let Some(network) = find_by_subnet(subnet)? else {
         let Some(requested) = requested else {
             return Err(Error::config(format!("the IPAM driver {DRIVER} works only with the network driver {DRIVER}"))
                 .with_details(format!(
                     "remove the network, and use: {}",
-                    command(runtime, &[subnet], &NetworkSettings::default())
+                    suggest_create_command(runtime, &[subnet], &NetworkSettings::default())
                 )));
         };
         // A request for a specific address before the network exists comes from `--aux-address`.
@@ -80,10 +80,11 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
             .with_details("leave it out, or use an --ip-range without this address"));
     };
 
-    // Get the network's CNI configuration. The first time, `complete` asks Docker's API for the network's name.
-    let network = complete(runtime, network)?;
+    // Get the network's CNI configuration. The first time, `complete_from_api` asks Docker's API for the network's
+    // name.
+    let network = complete_from_api(runtime, network)?;
     if let Some(address) = requested {
-        disconnect_earlier_holder(runtime, &network, address)?;
+        disconnect_stale_endpoint(runtime, &network, address)?;
     }
     // After a crash, dockerd deletes its old containers' network namespaces without calling the driver. The clean-up in
     // `Plugin.Activate` runs too early to notice all of them. Disconnect the remaining old endpoints here, so that the
@@ -101,18 +102,18 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
         release_placeholder(runtime, &network, address)?;
     }
 
-    let reservation = reservation(runtime, &network, requested)?;
+    let add_request = placeholder_request(runtime, &network, requested)?;
     // Take the `ipam` section from the plugin `vxlan-overlay`, which limits the address ranges to this host's share of
     // the overlay's subnet.
-    let overlay: Overlay = plugin::read_driver(&reservation)?;
+    let overlay: Overlay = plugin::read_driver(&add_request)?;
     let ipam =
-        overlay.ipam_conf().cloned().unwrap_or(reservation.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
+        overlay.ipam_conf().cloned().unwrap_or(add_request.ipam()?.map_or(Json::Null, |ipam| ipam.value().clone()));
     // Reserve an address only in the requested subnet: Docker makes one call for IPv4 and another for IPv6.
     let ipam = IpamConf::new(Node::root(&ipam)).with_only_subnet(subnet)?;
     // The request may fit several containers. Choose one under the lock, so that concurrent requests choose different
     // containers.
     let (identity, request_kind) = requester.choose(&network.name, subnet)?;
-    let result = host_local::add_for(&reservation.with_ipam(ipam), &identity, request_kind)?;
+    let result = host_local::add_for(&add_request.with_ipam(ipam), &identity, request_kind)?;
     let address = result.ips.first().map(|ip| ip.address.addr());
     let address = address.ok_or_else(|| {
         Error::internal(format!("host-local has returned no address in {subnet}"))
@@ -126,20 +127,23 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 ///
 /// # Errors
 /// If another container of Docker has the address.
-fn disconnect_earlier_holder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
-    let holder = host_local::find_container(&network.name, address)?.map(|id| find_saved(runtime, &id)).transpose()?;
-    let Some(holder) = holder.flatten().filter(|holder| is_endpoint(network, holder)) else { return Ok(()) };
-    // The endpoint that has the address (`holder`) is stale if its namespace is deleted, or if Docker's API does not
+fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
+    let endpoint =
+        host_local::find_container(&network.name, address)?.map(|id| find_attachment(runtime, &id)).transpose()?;
+    let Some(endpoint) = endpoint.flatten().filter(|endpoint| is_docker_endpoint(network, endpoint)) else {
+        return Ok(());
+    };
+    // The endpoint that has the address is stale if its namespace is deleted, or if Docker's API does not
     // list it. Check the namespace first, because the API does not respond while a starting dockerd restarts
     // containers.
-    if Locator::default().netns_state(&holder) != NetnsState::Deleted {
+    if Locator::default().netns_state(&endpoint) != NetnsState::Deleted {
         let Some(info) = api::network(&network.metadata.id, api::TIMEOUT)? else { return Ok(()) };
-        if let Some(name) = info.container_name(&holder.container_id) {
+        if let Some(name) = info.container_name(&endpoint.container_id) {
             return Err(Error::config(format!("{address} belongs to the container {name}"))
                 .with_details("stop that container first, or request another address"));
         }
     }
-    disconnect(runtime, network, &holder)
+    disconnect(runtime, network, &endpoint)
 }
 
 /// `ReleaseAddress`: frees an address that `host-local` has reserved under a placeholder container id.
@@ -147,10 +151,10 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
     // Skip a network whose name the driver has not saved yet. Such a network has had no container, because a
     // container's start saves the name. So Docker can only be releasing the gateway's address, which was never
     // reserved.
-    if let Some(network) = with_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
+    if let Some(network) = find_by_subnet(request.subnet).unwrap_or_default().filter(|network| network.name.is_some())
         && let Some(address) = request.address
     {
-        let network = complete(runtime, network)?;
+        let network = complete_from_api(runtime, network)?;
         let _lock = lock_network(&network.name, LockMode::Exclusive)?;
         release_placeholder(runtime, &network, address)?;
     }
@@ -163,8 +167,8 @@ pub(crate) fn release(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 /// takes the address in between.
 pub(crate) fn release_placeholder(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
     match host_local::find_container(&network.name, address)? {
-        Some(holder) if holder.starts_with(PLACEHOLDER) => {
-            HostLocal.del(&Request { container_id: holder, ..reservation(runtime, network, None)? })
+        Some(container_id) if container_id.starts_with(PLACEHOLDER) => {
+            HostLocal.del(&Request { container_id, ..placeholder_request(runtime, network, None)? })
         }
         _ => Ok(()),
     }
@@ -181,22 +185,26 @@ pub(crate) fn reserve_placeholder(runtime: &Runtime, network: &NetworkConfig, ad
     // be that first address, so declare another address as the gateway.
     let gateway = subnet.hosts().rfind(|other| *other != address);
     let ipam = json!({"type": "host-local", "ranges": [[{"subnet": subnet, "gateway": gateway}]]});
-    let request = reservation(runtime, network, Some(address))?;
+    let request = placeholder_request(runtime, network, Some(address))?;
     HostLocal.add(&request.with_ipam(Json::parse(ipam.to_string().as_bytes())?)).map(drop)
 }
 
 /// Builds an ADD request for `host-local` with a new, random placeholder as the container id.
-fn reservation(runtime: &Runtime, network: &NetworkConfig, requested: Option<IpAddr>) -> Result<Request, Error> {
+fn placeholder_request(
+    runtime: &Runtime,
+    network: &NetworkConfig,
+    requested: Option<IpAddr>,
+) -> Result<Request, Error> {
     let mut conf = network.main_plugin().request(network);
     if let Some(address) = requested {
         conf["runtimeConfig"] = json!({"ips": [address]});
     }
-    let number = fs::read_to_string("/proc/sys/kernel/random/uuid")
+    let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid")
         .map_err(|error| Error::new(Code::Io, format!("cannot read /proc/sys/kernel/random/uuid: {error}")))?;
     let stdin = conf.to_string().into_bytes();
     Ok(Request {
         command: Command::Add,
-        container_id: format!("{PLACEHOLDER}{}", number.trim()),
+        container_id: format!("{PLACEHOLDER}{}", uuid.trim()),
         netns: None,
         ifname: PLACEHOLDER_IFNAME.into(),
         args: String::new(),

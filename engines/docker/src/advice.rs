@@ -10,7 +10,7 @@ use crate::messages::{DRIVER, NetworkSettings};
 
 /// Returns a complete `docker network create` command for error messages. Suggests a free IPv4 subnet if `subnets` has
 /// none.
-pub(crate) fn command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSettings) -> String {
+pub(crate) fn suggest_create_command(runtime: &Runtime, subnets: &[IpNet], settings: &NetworkSettings) -> String {
     let free = if subnets.iter().any(|subnet| subnet.addr().is_ipv4()) { None } else { free_subnet(runtime) };
     let mut command = format!("docker network create -d {DRIVER} --ipam-driver {DRIVER}");
     free.iter().chain(subnets).for_each(|subnet| command.push_str(&format!(" --subnet {subnet}")));

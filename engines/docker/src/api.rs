@@ -178,17 +178,17 @@ pub fn running_containers() -> Result<Vec<EngineContainer>, Error> {
     Ok(containers)
 }
 
-/// Lists a network's stopped and starting containers, at most the newest `limit`. `network` has the network's name and
-/// id, because a container's configuration may contain either.
+/// Lists a network's stopped and starting containers, at most the newest `limit`. Both the network's name and its id
+/// are needed, because a container's configuration may contain either.
 ///
 /// # Errors
 /// If Docker does not answer in time.
 pub(crate) fn stopped_containers(
-    network: [&str; 2],
+    name_and_id: [&str; 2],
     limit: usize,
     timeout: Duration,
 ) -> Result<Vec<ContainerSummary>, Error> {
-    let filters = json!({"network": network, "status": ["created", "exited", "restarting"]}).to_string();
+    let filters = json!({"network": name_and_id, "status": ["created", "exited", "restarting"]}).to_string();
     let filters: String = filters.bytes().map(|byte| format!("%{byte:02X}")).collect();
     Ok(get(&format!("/containers/json?all=1&limit={limit}&filters={filters}"), timeout)?.unwrap_or_default())
 }

@@ -25,18 +25,18 @@ use serde_json::{Value, json};
 
 /// The digit that Docker appends to the interface name prefix from the `Join` response: `cnm` becomes `cnm0`. Docker
 /// counts per prefix, and the driver uses each prefix only once in a container.
-const NUMBER: char = '0';
+const IFNAME_SUFFIX: char = '0';
 /// How often to check, while waiting for a container's namespace, that Docker has not deleted the endpoint.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the first interface name among `cnm0`, `cnm10`, `cnm20`, … that no attachment in `netns` uses. The driver
 /// chooses only the prefix (`cnm`, `cnm1`, `cnm2`), and Docker appends the 0.
 pub(crate) fn free_ifname(attachments: &[Attachment], netns: &str) -> String {
-    let mut name = format!("cnm{NUMBER}");
+    let mut name = format!("cnm{IFNAME_SUFFIX}");
     let mut index = 0;
     while attachments.iter().any(|other| other.netns == netns && other.ifname == name) {
         index += 1;
-        name = format!("cnm{index}{NUMBER}");
+        name = format!("cnm{index}{IFNAME_SUFFIX}");
     }
     name
 }
@@ -55,7 +55,7 @@ pub(crate) fn connect(
     attachment: &Attachment,
 ) -> Result<Value, Error> {
     let Attachment { container_id, ifname, .. } = attachment;
-    let prefix = ifname.strip_suffix(NUMBER).ok_or_else(|| {
+    let prefix = ifname.strip_suffix(IFNAME_SUFFIX).ok_or_else(|| {
         Error::config(format!("the interface cannot have the name {ifname}"))
             .with_details("Docker before version 27 appends an index, so the name must end with 0")
     })?;
@@ -70,10 +70,10 @@ pub(crate) fn connect(
 
     let connected = connector.connect(network, &temporary, |result| {
         move_to_host(&temporary, &name)?;
-        remove_temporary(container_id)?;
+        remove_temporary_netns(container_id)?;
         runtime.cache.write(&Attachment { result: Some(result), ..temporary.clone() }.with_netns(&attachment.netns))
     });
-    connected.and(remove_temporary(container_id))?;
+    connected.and(remove_temporary_netns(container_id))?;
     Ok(json!({"InterfaceName": {"SrcName": name, "DstPrefix": prefix}}))
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn is_unfinished(attachment: &Attachment) -> bool {
 }
 
 /// Removes the temporary namespace of an endpoint, if it exists.
-pub(crate) fn remove_temporary(endpoint: &str) -> Result<(), Error> {
+pub(crate) fn remove_temporary_netns(endpoint: &str) -> Result<(), Error> {
     let name = temporary_name(endpoint);
     match named_netns::remove(&name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -62,7 +62,7 @@ pub(crate) fn disconnect_ended(runtime: &Runtime, network: &NetworkConfig) -> Re
     for attachment in runtime.attachments_to(&network.name)? {
         // Skip starting containers (`STARTING_UNTIL`): with Docker before version 27, their namespace is missing
         // because it is not created yet.
-        if is_endpoint(network, &attachment)
+        if is_docker_endpoint(network, &attachment)
             && !attachment.capabilities.contains_key(STARTING_UNTIL)
             && !named_netns::is_namespace(Path::new(&attachment.netns))
         {
@@ -85,7 +85,7 @@ pub(crate) fn disconnect_forgotten(
         return Ok(());
     }
     let is_unlisted = |attachment: &&Attachment| {
-        info.container_name(&attachment.container_id).is_none() && is_endpoint(network, attachment)
+        info.container_name(&attachment.container_id).is_none() && is_docker_endpoint(network, attachment)
     };
     attached_to(attachments, &network.name)
         .filter(is_unlisted)
@@ -93,12 +93,12 @@ pub(crate) fn disconnect_forgotten(
 }
 
 /// Returns the saved attachment of the endpoint with this id.
-pub(crate) fn find_saved(runtime: &Runtime, endpoint: &str) -> Result<Option<Attachment>, Error> {
+pub(crate) fn find_attachment(runtime: &Runtime, endpoint: &str) -> Result<Option<Attachment>, Error> {
     Ok(runtime.attachments()?.into_iter().find(|attachment| attachment.container_id == endpoint))
 }
 
 /// Whether an attachment was created by Docker rather than by `cnm connect`.
-pub(crate) fn is_endpoint(network: &NetworkConfig, attachment: &Attachment) -> bool {
+pub(crate) fn is_docker_endpoint(network: &NetworkConfig, attachment: &Attachment) -> bool {
     saved::endpoint_path(&network.metadata.id, &attachment.container_id).exists()
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn disconnect(runtime: &Runtime, network: &NetworkConfig, attachment:
         detach(runtime, &current)?;
     }
     // Delete the temporary namespace that `Join` uses with Docker before version 27.
-    before_27::remove_temporary(&attachment.container_id)?;
+    before_27::remove_temporary_netns(&attachment.container_id)?;
     saved::delete(&saved::endpoint_path(&network.metadata.id, &attachment.container_id))
 }
 

@@ -30,7 +30,7 @@ use networks::store::docker::DOCKERS_PORTS;
 use serde_json::{Value, json};
 
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
-use crate::clean_up::{disconnect_forgotten, find_saved, is_endpoint};
+use crate::clean_up::{disconnect_forgotten, find_attachment, is_docker_endpoint};
 use crate::messages::EndpointRequest;
 use crate::{before_27, endpoint};
 
@@ -40,13 +40,13 @@ use crate::{before_27, endpoint};
 /// # Errors
 /// If Docker does not answer, or a name or port cannot be added.
 pub(crate) fn update_after_join(runtime: &Runtime, request: &EndpointRequest) -> Result<(), Error> {
-    let Some(joined) = find_saved(runtime, &request.id)? else { return Ok(()) };
+    let Some(attachment) = find_attachment(runtime, &request.id)? else { return Ok(()) };
     // With Docker before version 27, `Join` had to connect a temporary namespace, so cnm's DNS resolver listens there.
     // Move its sockets into the container's namespace. With later versions, this does nothing.
-    let moved = before_27::move_dns_sockets(runtime, &joined);
+    let moved = before_27::move_dns_sockets(runtime, &attachment);
 
     let is_selected = |attachment: &Attachment| attachment.container_id == request.id;
-    update_attachments(runtime, &endpoint::network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
+    update_attachments(runtime, &endpoint::read_network(runtime, request)?, is_selected, api::LONG_TIMEOUT).and(moved)
 }
 
 /// Which containers [`catch_up`] updates.
@@ -83,9 +83,9 @@ fn update_attachments(
     timeout: Duration,
 ) -> Result<(), Error> {
     let attachments = runtime.attachments()?;
-    // `is_endpoint` skips the attachments that `cnm connect` has created, which Docker does not know.
+    // `is_docker_endpoint` skips the attachments that `cnm connect` has created, which Docker does not know.
     let selected = attached_to(&attachments, &network.name)
-        .filter(|attachment| is_selected(attachment) && is_endpoint(network, attachment));
+        .filter(|attachment| is_selected(attachment) && is_docker_endpoint(network, attachment));
     let selected: Vec<&Attachment> = selected.collect();
     if selected.is_empty() {
         return Ok(());
@@ -103,13 +103,13 @@ fn update_attachments(
 /// Fetches the names and ports of an attachment's container from Docker's API, and passes them to the plugins.
 fn update_attachment(
     runtime: &Runtime,
-    listed: &Attachment,
+    listed_attachment: &Attachment,
     network: &NetworkInfo,
     timeout: Duration,
 ) -> Result<(), Error> {
-    let Some(name) = network.container_name(&listed.container_id) else { return Ok(()) };
+    let Some(name) = network.container_name(&listed_attachment.container_id) else { return Ok(()) };
     let Some(container) = api::container(name, timeout)? else { return Ok(()) };
-    match apply_container_info(runtime, listed, &container) {
+    match apply_container_info(runtime, listed_attachment, &container) {
         // Ignore the error if the container has already exited, because its interface may be gone.
         Err(_) if !api::container(name, timeout)?.is_some_and(|container| container.state.running) => Ok(()),
         applied => applied,
@@ -117,13 +117,17 @@ fn update_attachment(
 }
 
 /// Updates an attachment with the container's names and ports, and lets the plugins apply any change.
-fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
+fn apply_container_info(
+    runtime: &Runtime,
+    listed_attachment: &Attachment,
+    container: &ContainerInfo,
+) -> Result<(), Error> {
     // Keep `DeleteEndpoint` from running during this update. Locking the namespace is not enough, because a deleted
     // namespace cannot be locked. So lock the network, too.
-    let _locks = (lock_network(&listed.network, LockMode::Shared)?, lock(&listed.netns)?);
+    let _locks = (lock_network(&listed_attachment.network, LockMode::Shared)?, lock(&listed_attachment.netns)?);
     // The container may have been disconnected while this process waited for the locks.
-    let Some(before) = runtime.cache.read_again(listed) else { return Ok(()) };
-    let mut attachment = before.clone();
+    let Some(saved_attachment) = runtime.cache.read_again(listed_attachment) else { return Ok(()) };
+    let mut attachment = saved_attachment.clone();
     copy_container_info(&mut attachment, container);
 
     // Record the container's id and name in `host-local`, so that the container gets its addresses back after a
@@ -131,7 +135,7 @@ fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &Cont
     let mut identity = Identity::new(&container.id, container.name.trim_start_matches('/'));
     identity.has_restart_policy = container.has_restart_policy();
     let remembered = host_local::set_holder(&attachment.network, attachment.ips(), &identity);
-    if attachment == before {
+    if attachment == saved_attachment {
         return remembered;
     }
 
@@ -147,8 +151,10 @@ fn apply_container_info(runtime: &Runtime, listed: &Attachment, container: &Cont
 /// Adds the addresses of `--link-local-ip` to the container's interface. Docker does not add them if the driver has
 /// created the interface directly in the container.
 fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) -> Result<(), Error> {
-    let endpoints = container.network_settings.networks.values().filter(|one| one.id == attachment.container_id);
+    let endpoints =
+        container.network_settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
     let changes = endpoints.flat_map(|endpoint| &endpoint.requested.link_local).map(|address| {
+        // The link-local subnets are 169.254.0.0/16 and fe80::/64.
         let net = IpNet::new_assert(*address, if address.is_ipv4() { 16 } else { 64 });
         let address = if address.is_ipv6() { Address::without_dad(net) } else { Address::with_dad(net) };
         Change::AddAddress(LinkName::Name(attachment.ifname.clone()), address)
@@ -158,8 +164,8 @@ fn add_link_local_addresses(attachment: &Attachment, container: &ContainerInfo) 
         return Ok(());
     }
 
-    let answers = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
-    let error = answers.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
+    let results = Sandbox::at(&attachment.netns).open()?.apply(Netns::Sandbox, &changes);
+    let error = results.into_iter().filter_map(Result::err).find(|error| error.errno != EEXIST);
     error.map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -175,15 +181,16 @@ pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &Conta
     let endpoints = settings.networks.values().filter(|endpoint| endpoint.id == attachment.container_id);
     let names: Vec<&String> =
         endpoints.flat_map(|endpoint| endpoint.dns_names.iter().chain(&endpoint.aliases)).collect();
-    let (shared, local): (Vec<_>, Vec<_>) = to_port_mappings(&settings.ports).into_iter().partition(works_on_all_hosts);
+    let (cluster_ports, local_ports): (Vec<_>, Vec<_>) =
+        to_port_mappings(&settings.ports).into_iter().partition(works_on_all_hosts);
 
     let capabilities = &mut attachment.capabilities;
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
-    capabilities.insert("portMappings".into(), shared.into());
-    // `local` has the ports that Docker publishes on this host only. They are saved for `cnm graph` to show, and no
+    capabilities.insert("portMappings".into(), cluster_ports.into());
+    // Docker publishes `local_ports` on this host only. They are saved for `cnm graph` to show, and no
     // plugin receives them.
-    capabilities.insert(DOCKERS_PORTS.into(), local.into());
+    capabilities.insert(DOCKERS_PORTS.into(), local_ports.into());
 }
 
 /// Whether the option `ingress` can publish a port on all hosts: the port must be TCP, and not bound to one address.
@@ -201,7 +208,7 @@ fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value
     for (port, bindings) in published {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         for PortBinding { host_ip: address, host_port } in bindings {
-            let is_at =
+            let is_published_at =
                 |address: &str| bindings.iter().any(|other| other.host_ip == address && other.host_port == *host_port);
             let (Ok(container_port), Ok(host_port)) = (number.parse::<u16>(), host_port.parse::<u16>()) else {
                 continue;
@@ -210,8 +217,8 @@ fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value
             // Docker lists a port without a host address twice, for `0.0.0.0` and for `::`. Merge such a pair into one
             // mapping without `hostIP`.
             match address.as_str() {
-                "::" if is_at("0.0.0.0") => continue,
-                "0.0.0.0" if is_at("::") => {}
+                "::" if is_published_at("0.0.0.0") => continue,
+                "0.0.0.0" if is_published_at("::") => {}
                 _ => mapping["hostIP"] = json!(address),
             }
             mappings.push(mapping);

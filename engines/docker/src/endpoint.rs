@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::addresses::{release_placeholder, reserve_placeholder};
 use crate::before_27;
-use crate::clean_up::find_saved;
+use crate::clean_up::find_attachment;
 use crate::messages::{DRIVER, EndpointRequest, Interface};
 
 /// The prefix of the driver's interface names. It is not `eth`, because Docker assigns `eth0`, `eth1`, … itself.
@@ -47,7 +47,7 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
         ifname: request.options.get(IFNAME).and_then(Value::as_str).map(str::to_owned),
         sysctls: request.options.get(SYSCTLS).and_then(Value::as_str).map(str::to_owned),
     };
-    saved::write(&file(request), &json!(endpoint))?;
+    saved::write(&endpoint_file(request), &json!(endpoint))?;
 
     // Return the MAC address only if the driver chose it: Docker rejects a response that repeats Docker's own value.
     Ok(derived_mac.map_or_else(|| json!({}), |mac| json!({"Interface": {"MacAddress": mac}})))
@@ -59,9 +59,9 @@ pub(crate) fn create(request: &EndpointRequest) -> Result<Value, Error> {
 /// # Errors
 /// If any step fails. The completed steps are then undone.
 pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
-    let network = network(runtime, request)?;
+    let network = read_network(runtime, request)?;
     let netns = &request.sandbox_key;
-    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&file(request))?.ok_or_else(|| {
+    let SavedEndpoint { addresses, mac, ifname, sysctls } = saved::read(&endpoint_file(request))?.ok_or_else(|| {
         Error::new(Code::UnknownContainer, format!("{DRIVER} has no saved addresses for the endpoint {}", request.id))
             .with_details("start or connect the container again, so that Docker creates a new endpoint")
     })?;
@@ -122,21 +122,21 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
 pub(crate) fn delete(runtime: &Runtime, request: &EndpointRequest) -> Result<Value, Error> {
     let endpoint_id = &request.id;
     // Continue even if the network's file is damaged: the saved attachment has all that DEL needs.
-    let network = network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
+    let network = read_network(runtime, request).inspect_err(|error| eprintln!("{error}")).ok();
     let _network_lock = network.as_ref().map(|network| lock_network(&network.name, LockMode::Exclusive)).transpose()?;
-    if let Some(attachment) = find_saved(runtime, endpoint_id)? {
+    if let Some(attachment) = find_attachment(runtime, endpoint_id)? {
         let _sandbox_lock = lock(&attachment.netns)?;
         detach(runtime, &attachment)?;
         if let Some(network) = &network {
             reserve_again(runtime, network, attachment.ips());
         }
     }
-    before_27::remove_temporary(endpoint_id)?;
-    saved::delete(&file(request)).map(|()| json!({}))
+    before_27::remove_temporary_netns(endpoint_id)?;
+    saved::delete(&endpoint_file(request)).map(|()| json!({}))
 }
 
 /// Returns the path of the file in which a request's endpoint is saved.
-fn file(request: &EndpointRequest) -> PathBuf {
+fn endpoint_file(request: &EndpointRequest) -> PathBuf {
     saved::endpoint_path(&request.network_id, &request.id)
 }
 
@@ -152,7 +152,7 @@ fn reserve_again(runtime: &Runtime, network: &NetworkConfig, addresses: impl Int
 
 /// Returns the CNI configuration of an endpoint's network. Docker's calls have only the network's id, so this fails
 /// until the driver has fetched the name, in `RequestAddress` at the latest.
-pub(crate) fn network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
+pub(crate) fn read_network(runtime: &Runtime, request: &EndpointRequest) -> Result<NetworkConfig, Error> {
     let id = &request.network_id;
     let network = saved::read::<DockerNetwork>(&saved::path(id))?.filter(|network| network.name.is_some());
     let missing = || {

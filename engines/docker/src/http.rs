@@ -29,8 +29,8 @@ pub(crate) fn parse_request(reader: &mut impl BufRead) -> io::Result<(String, Va
 }
 
 /// Writes the response to a driver call. The status is always 200, because errors are reported in the JSON body.
-pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::Result<()> {
-    let body = format!("{answer}\n");
+pub(crate) fn write_response(mut connection: &UnixStream, response: &Value) -> io::Result<()> {
+    let body = format!("{response}\n");
     // Without `Connection: close`, Docker would send its next call on this connection.
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/vnd.docker.plugins.v1.2+json\r\nConnection: close";
     connection.write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
@@ -42,7 +42,7 @@ pub(crate) fn write_answer(mut connection: &UnixStream, answer: &Value) -> io::R
 /// # Errors
 /// If the timeout expires, the status is neither 200 nor 404, or the body is not JSON.
 pub(crate) fn get(socket: &str, path: &str, timeout: Duration) -> io::Result<Option<Value>> {
-    parse_answer(&mut BufReader::new(send_get(socket, path, timeout)?))
+    parse_response(&mut BufReader::new(send_get(socket, path, timeout)?))
 }
 
 /// Sends a GET request for `path` to a Unix socket. Returns the connection from which the response can be read.
@@ -54,7 +54,7 @@ pub(crate) fn send_get(socket: &str, path: &str, timeout: Duration) -> io::Resul
     Ok(connection)
 }
 
-pub(crate) fn parse_answer(reader: &mut impl BufRead) -> io::Result<Option<Value>> {
+pub(crate) fn parse_response(reader: &mut impl BufRead) -> io::Result<Option<Value>> {
     let (line, _) = read_head(reader)?;
     match line.split(' ').nth(1) {
         Some("200") => Ok(Some(serde_json::from_reader(reader)?)),
@@ -66,12 +66,12 @@ pub(crate) fn parse_answer(reader: &mut impl BufRead) -> io::Result<Option<Value
 /// Reads the start line and the headers. Returns the start line and the `Content-Length`.
 fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
     let mut lines = reader.take(MAX_MESSAGE_BYTES).lines();
-    let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    let start_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let mut length = 0;
     loop {
         let line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
         match line.split_once(':') {
-            _ if line.is_empty() => return Ok((first, length)),
+            _ if line.is_empty() => return Ok((start_line, length)),
             Some((name, value)) if name.eq_ignore_ascii_case("content-length") => {
                 length = value.trim().parse().map_err(io::Error::other)?;
             }

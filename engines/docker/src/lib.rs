@@ -61,25 +61,27 @@ fn serve() -> Result<(), Error> {
     let connection = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
     // stdin is not a socket if a user has started the driver by hand.
     if connection.local_addr().is_err() {
-        // Suggest a `docker network create` command. Given no subnets (`&[]`), `command` picks a free one.
         return Err(Error::new(Code::InvalidEnvironment, format!("{DRIVER} is a network driver, which Docker calls"))
-            .with_details(format!("use it with: {}", advice::command(&runtime, &[], &NetworkSettings::default()))));
+            .with_details(format!(
+                "use it with: {}",
+                advice::suggest_create_command(&runtime, &[], &NetworkSettings::default())
+            )));
     }
 
     // Block termination signals. Ctrl-C or `systemctl stop` then kills only the CNI plugin that runs as a child
     // process, and the driver survives to roll back.
     system::process::block_termination_signals().map_err(failed)?;
     let (call, request) = http::read_request(&connection).map_err(failed)?;
-    let answer = answer(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
-    if let Err(error) = &answer {
+    let response = handle_call(&runtime, &call, &request).map_err(|error| add_cluster_advice(&call, error));
+    if let Err(error) = &response {
         eprintln!("{call}: {error}");
     }
 
-    let is_done = answer.is_ok();
+    let has_succeeded = response.is_ok();
     // Docker reads `Err` from network drivers, and `Error` from IPAM drivers.
-    let answer = answer.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
-    http::write_answer(&connection, &answer).map_err(failed)?;
-    if is_done { finish(&runtime, &call, &request) } else { Ok(()) }
+    let response = response.unwrap_or_else(|error| json!({"Err": error.to_string(), "Error": error.to_string()}));
+    http::write_response(&connection, &response).map_err(failed)?;
+    if has_succeeded { run_after_response(&runtime, &call, &request) } else { Ok(()) }
 }
 
 /// Adds the advice to set up a cluster to an error of `docker network create`, if this host is not in a cluster.
@@ -97,7 +99,7 @@ fn add_cluster_advice(call: &str, error: Error) -> Error {
 
 /// Does the work that must wait until the driver has responded to Docker's call. For example, Docker's API lists a new
 /// endpoint or network only after the response.
-fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
+fn run_after_response(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
     match call {
         // After a boot, recreate the bridge and VXLAN device of each network with the option `ingress`. This host
         // publishes the ports of such a network even if all its containers run on other hosts.
@@ -109,7 +111,7 @@ fn finish(runtime: &Runtime, call: &str, request: &Value) -> Result<(), Error> {
 }
 
 /// Handles a call from Docker, and returns the JSON response.
-fn answer(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
+fn handle_call(runtime: &Runtime, call: &str, request: &Value) -> Result<Value, Error> {
     match call {
         // The first call after each start of Docker.
         "Plugin.Activate" => {

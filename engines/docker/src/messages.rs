@@ -22,16 +22,20 @@ pub(crate) fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Error> {
 
 /// Removes the fields that are `null`, and the addresses that are empty strings, so that they get their defaults.
 fn without_empty_fields(document: &Value) -> Value {
-    const ADDRESSES: [&str; 4] = ["Address", "AddressIPv6", "Pool", "IPRange"];
     match document {
         Value::Object(fields) => fields
             .iter()
-            .filter(|(name, value)| !(value.is_null() || *value == "" && ADDRESSES.contains(&name.as_str())))
+            .filter(|(name, value)| !is_empty_field(name, value))
             .map(|(name, value)| (name.clone(), without_empty_fields(value)))
             .collect(),
         Value::Array(values) => values.iter().map(without_empty_fields).collect(),
         other => other.clone(),
     }
+}
+
+fn is_empty_field(name: &str, value: &Value) -> bool {
+    let is_address = matches!(name, "Address" | "AddressIPv6" | "Pool" | "IPRange");
+    value.is_null() || (is_address && *value == "")
 }
 
 /// Parses and validates a network or endpoint id, because the id becomes part of file names.

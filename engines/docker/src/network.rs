@@ -1,6 +1,6 @@
 //! Handles `CreateNetwork` and `DeleteNetwork`, and fetches a network's name, which only Docker's API reports.
 //!
-//! `CreateNetwork` saves the network without a name. The function `complete` adds the name as soon as Docker
+//! `CreateNetwork` saves the network without a name. The function `complete_from_api` adds the name as soon as Docker
 //! lists the network. Docker, podman and `cnm` share one overlay if they create it with the same name and subnets.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use system::wait::try_wait_until;
 
 use crate::api;
-use crate::clean_up::{disconnect, is_endpoint};
+use crate::clean_up::{disconnect, is_docker_endpoint};
 use crate::messages::{NetworkRequest, NetworkSettings};
 use crate::network_checks::{
     check_inherited_options, check_ipam_driver, check_one_subnet_per_family, check_options, check_subnets_are_free,
@@ -70,16 +70,17 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     // Refuse a bandwidth limit whose burst is smaller than one packet.
     check_bursts(&network)?;
     // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. The two
-    // network names must match, too. The function `complete` checks that later, because `CreateNetwork` has no name.
+    // network names must match, too. The function `complete_from_api` checks that later, because `CreateNetwork` has no
+    // name.
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && !is_any_used_by_docker(&new.subnets)
     {
         // Copy the existing overlay's options right away, because the user may remove that overlay from `cnm` or podman
         // before Docker starts its first container.
-        let mut joined = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
-        multi_engine::inherit_options(&mut joined, Origin::Docker, &networks)?;
-        check_inherited_options(&new, &joined)?;
-        new.options = joined.options;
+        let mut with_inherited = NewNetwork { name: existing.name.clone(), ..new.to_new_network() };
+        multi_engine::inherit_options(&mut with_inherited, Origin::Docker, &networks)?;
+        check_inherited_options(&new, &with_inherited)?;
+        new.options = with_inherited.options;
     } else {
         check_subnets_are_free(runtime, &network.name, &new, &networks)?;
     }
@@ -116,7 +117,7 @@ pub(crate) fn announce(runtime: &Runtime, request: &NetworkRequest) -> Result<()
         Ok::<_, Error>(!network.file().exists() || api::network(&network.id, api::TIMEOUT)?.is_some())
     })?;
 
-    let network = complete(runtime, network)?;
+    let network = complete_from_api(runtime, network)?;
     if ingress::has_ingress(&network) {
         ingress::join(runtime, &network)?;
     }
@@ -135,7 +136,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
         Ok(None) => {}
         Err(error) => {
             eprintln!("{error}; deleting this file; run `cnm prune` to remove the network's stale state");
-            if let Some(network) = from_attachments(runtime, &request.id)? {
+            if let Some(network) = recover_from_attachments(runtime, &request.id)? {
                 remove_forgotten(runtime, &network)?;
             }
             saved::delete_endpoints(&request.id, |_| true)?;
@@ -147,7 +148,7 @@ pub(crate) fn delete(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
 
 /// Recovers the configuration of the network `id`, whose file is damaged. Each saved attachment contains a copy of its
 /// network's configuration.
-fn from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
+fn recover_from_attachments(runtime: &Runtime, id: &str) -> Result<Option<NetworkConfig>, Error> {
     let attachments = runtime.attachments()?;
     let mut networks = attachments.iter().filter_map(|attachment| network_of(runtime, attachment).ok());
     let network = networks.find(|network| network.metadata.id == id);
@@ -169,7 +170,7 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
     // If `cnm` or podman also defines this overlay on this host, disconnect only Docker's containers.
     let is_shared = multi_engine::other_engine(runtime, network)?.is_some();
     attached_to(&attachments, &network.name)
-        .filter(|attachment| !is_shared || is_endpoint(network, attachment))
+        .filter(|attachment| !is_shared || is_docker_endpoint(network, attachment))
         .try_for_each(|attachment| disconnect(runtime, network, attachment))?;
     saved::delete_endpoints(&network.metadata.id, |_| true)?;
     remove_network(runtime, network, IfInUse::Refuse).map(drop)
@@ -179,13 +180,13 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 fn forget_deleted_networks(runtime: &Runtime) {
     // A network that was saved recently and has no name yet may be missing in Docker's API only because Docker is still
     // creating it. Keep such a network.
-    let is_new = |file: &Path| {
+    let is_recent = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
     };
     for (file, network) in saved::read_all() {
         if let Ok(network) = network
-            && (network.name.is_some() || !is_new(&file))
+            && (network.name.is_some() || !is_recent(&file))
             && matches!(api::network(&network.id, api::TIMEOUT), Ok(None))
             && let Err(error) = remove(runtime, &network)
         {
@@ -198,7 +199,7 @@ fn forget_deleted_networks(runtime: &Runtime) {
 ///
 /// # Errors
 /// If no network matches and a network file is damaged, because that file may describe the wanted network.
-pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
+pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error> {
     let mut damaged = None;
     for (file, network) in saved::read_all() {
         match network {
@@ -221,7 +222,7 @@ pub(crate) fn with_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Error>
 ///
 /// # Errors
 /// If Docker does not report the name, or the network conflicts with an existing network.
-pub(crate) fn complete(runtime: &Runtime, mut network: DockerNetwork) -> Result<NetworkConfig, Error> {
+pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -> Result<NetworkConfig, Error> {
     if network.name.is_some() {
         return network.to_cni(&runtime.config_dir);
     }
@@ -289,7 +290,7 @@ pub fn learn_names(runtime: &Runtime, is_wanted: impl Fn(&str) -> bool) {
         saved::read_all().into_iter().filter_map(|(_, network)| network.ok()).filter(|network| network.name.is_none());
     for network in unnamed {
         if api::network(&network.id, api::TIMEOUT).is_ok_and(|info| info.is_some_and(|info| is_wanted(&info.name))) {
-            let _ = complete(runtime, network);
+            let _ = complete_from_api(runtime, network);
         }
     }
 }

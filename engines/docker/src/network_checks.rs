@@ -11,14 +11,14 @@ use networks::new_network::error::Cause;
 use networks::new_network::{Driver, Families, INTERFACE_PREFIX, NewNetwork, cluster_options};
 use networks::store::docker::DockerNetwork;
 
-use crate::advice::command;
+use crate::advice::suggest_create_command;
 use crate::messages::{DRIVER, NetworkRequest};
 
 /// The pools from which Docker's built-in IPAM driver takes a subnet if the user gives no `--subnet`.
 const DOCKERS_POOLS: [&str; 2] = ["172.16.0.0/12", "192.168.0.0/16"];
 
 /// The network options that have no effect with Docker and are refused, with the advice for the error message.
-const OPTIONS_OF_DOCKER: [(&[&str], &str); 3] = [
+const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
     (
         &["com.docker.network.bridge.host_binding_ipv4"],
         "name the address of each port: docker run -p 127.0.0.1:8080:80",
@@ -46,7 +46,7 @@ pub(crate) fn check_ipam_driver(runtime: &Runtime, request: &NetworkRequest, sub
     }
     let chosen_subnets: Vec<IpNet> = subnets.iter().copied().filter(|subnet| !is_in_dockers_pools(subnet)).collect();
     Err(Error::config("an overlay needs its own IPAM driver, and a subnet")
-        .with_details(format!("use: {}", command(runtime, &chosen_subnets, &request.settings))))
+        .with_details(format!("use: {}", suggest_create_command(runtime, &chosen_subnets, &request.settings))))
 }
 
 /// Checks that an overlay has at most one IPv4 and one IPv6 subnet. `subnets` must be grouped by IP family.
@@ -82,27 +82,27 @@ pub(crate) fn check_subnets_are_free(
 
 /// Fails if a new Docker network would silently ignore an existing overlay's restriction of outbound traffic.
 ///
-/// `stated` has the settings from `docker network create`. `joined` has these settings plus the settings inherited from
-/// the existing overlay. An inherited restriction has no effect, because Docker's containers reach other machines
-/// through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the restriction in
-/// `docker network create`:
+/// `requested` has the settings from `docker network create`. `with_inherited` has these settings plus the settings
+/// inherited from the existing overlay. An inherited restriction has no effect, because Docker's containers reach other
+/// machines through a second network, `docker_gwbridge`, and use Docker's resolver. So the user must repeat the
+/// restriction in `docker network create`:
 ///
 /// - `--internal` makes Docker enforce the restriction itself.
 /// - `no_default_route` and `ipMasq` still have no effect. By repeating them, the user accepts that.
-pub(crate) fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwork) -> Result<(), Error> {
-    let name = &joined.name;
-    if stated.internal {
+pub(crate) fn check_inherited_options(requested: &DockerNetwork, with_inherited: &NewNetwork) -> Result<(), Error> {
+    let name = &with_inherited.name;
+    if requested.internal {
         return Ok(());
     }
-    if joined.internal {
+    if with_inherited.internal {
         return Err(Error::config(format!("network {name} is internal, but Docker has created it without --internal"))
             .with_details("remove it in Docker, and create it again with --internal"));
     }
 
-    let stated = cluster_options(&stated.options);
-    let joined = cluster_options(&joined.options);
-    for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !stated.contains_key(*option)) {
-        if let Some(value) = joined.get(option) {
+    let requested = cluster_options(&requested.options);
+    let with_inherited = cluster_options(&with_inherited.options);
+    for option in ["no_default_route", "ipMasq"].into_iter().filter(|option| !requested.contains_key(*option)) {
+        if let Some(value) = with_inherited.get(option) {
             let msg =
                 format!("network {name} has {option}={value}, but Docker's containers go out through docker_gwbridge");
             return Err(Error::config(msg).with_details(format!(
@@ -116,7 +116,7 @@ pub(crate) fn check_inherited_options(stated: &DockerNetwork, joined: &NewNetwor
 /// Refuses options that cannot work with Docker, which handles published ports, outbound traffic and interface names
 /// itself.
 pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Error> {
-    for (names, instead) in OPTIONS_OF_DOCKER {
+    for (names, instead) in REFUSED_OPTIONS {
         if let Some(name) = names.iter().find(|name| options.contains_key(**name)) {
             return Err(Error::config(format!("option {name} has no effect with Docker")).with_details(instead));
         }

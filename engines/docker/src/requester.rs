@@ -62,7 +62,7 @@ pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Res
         return Ok(Requester::Unknown);
     }
 
-    match find_candidates(network, &free_addresses(&network.name, request.subnet)?) {
+    match find_candidates(network, &earlier_holders_in(&network.name, request.subnet)?) {
         Ok(candidates) => Ok(Requester::OneOf(candidates)),
         Err(error) => {
             eprintln!(
@@ -91,7 +91,7 @@ impl Requester {
         // A wrong guess gives one container's address to another. So guess only among the addresses whose request named
         // neither a container nor an address (`Anonymous`). This leaves out static addresses, and the addresses of
         // podman's containers in the same network.
-        let holders = free_addresses(network, subnet)?;
+        let holders = earlier_holders_in(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
         let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
         match &candidates {
@@ -111,7 +111,7 @@ impl Requester {
 }
 
 /// Returns the free addresses of a subnet with their last containers, most recently released first.
-fn free_addresses(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
+fn earlier_holders_in(network: &str, subnet: IpNet) -> Result<Vec<Holder>, Error> {
     let mut holders = host_local::earlier_holders(network)?;
     holders.retain(|holder| subnet.contains(&holder.address));
     Ok(holders)

@@ -30,7 +30,7 @@ fn a_call_that_docker_repeats_without_arguments_is_refused() {
 
 #[test]
 fn an_answer_of_docker_is_read() {
-    let read = |text: &str| http::parse_answer(&mut BufReader::new(text.as_bytes()));
+    let read = |text: &str| http::parse_response(&mut BufReader::new(text.as_bytes()));
     assert_eq!(
         read("HTTP/1.0 200 OK\r\nServer: Docker\r\n\r\n{\"Name\":\"shop\"}\n").unwrap().unwrap()["Name"],
         "shop"
