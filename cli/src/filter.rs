@@ -77,10 +77,16 @@ impl Filter {
             Self::WithoutLabel(key, value) => !has_label(network, key, value.as_deref()),
             // An overlay that exists only on other hosts has no configuration file here, so `is_built_in` is true for
             // it. But a user has created it, so it counts as custom.
-            Self::Custom(custom) => (network.is_built_in() && !is_remote_overlay(network)) != *custom,
+            Self::Custom(custom) => {
+                let is_custom = !network.is_built_in() || is_remote_overlay(network);
+                is_custom == *custom
+            }
             // `cnm rm` refuses built-in networks. They never count as dangling, so that the filtered list can be passed
             // to that command.
-            Self::Dangling(dangling) => (usage == Usage::InUse || network.is_built_in()) != *dangling,
+            Self::Dangling(dangling) => {
+                let is_dangling = usage == Usage::Unused && !network.is_built_in();
+                is_dangling == *dangling
+            }
             Self::Until(time) => network.modified().is_some_and(|created| created < *time),
         }
     }

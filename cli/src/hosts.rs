@@ -30,12 +30,12 @@ pub(crate) fn last_contact(seconds: f64) -> String {
 }
 
 /// Returns a table of hosts with the results of their VXLAN port tests.
-pub(crate) fn tested_table(hosts: &[Host], style: Style) -> String {
-    let rows: Vec<_> = hosts.iter().map(tested_row).collect();
+pub(crate) fn port_test_table(hosts: &[Host], style: Style) -> String {
+    let rows: Vec<_> = hosts.iter().map(port_test_row).collect();
     style.table(["HOST", "ADDRESS", "AGENT", "ROUND TRIP", "VXLAN PORT", "PATH MTU", "VERSION"], &rows)
 }
 
-fn tested_row(host: &Host) -> [String; 7] {
+fn port_test_row(host: &Host) -> [String; 7] {
     let describe = |port: &TestedPort| format!("{} {}", port.address.port(), if port.open { "open" } else { "closed" });
     let mut ports: Vec<String> = host.ports.iter().map(describe).collect();
     ports.dedup();

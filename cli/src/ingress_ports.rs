@@ -43,7 +43,7 @@ impl PortEntry<'_> {
 const MIN_RANGE: usize = 17;
 
 /// Returns the ingress ports in the status of `overlay-agent`.
-pub(crate) fn ports_of_hosts(status: &Status) -> Vec<PublishedPort> {
+pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
     let port = |((network, port, protocol), containers): ((&str, u16, u8), Vec<String>)| PublishedPort {
         network: network.to_owned(),
         port: format!("{port}/{}", protocol_name(protocol)),
@@ -143,6 +143,6 @@ mod tests {
         let status = Status::deserialize(json!({"networks": [network]})).unwrap();
         let containers = vec!["web1 (one)".into(), "web2 (two)".into()];
         let expected = PublishedPort { network: "shop".into(), port: "8080/tcp".into(), containers };
-        assert_eq!(ports_of_hosts(&status), [expected]);
+        assert_eq!(list_ingress_ports(&status), [expected]);
     }
 }

@@ -18,7 +18,7 @@ use crate::output::Length;
 use crate::template::{LABEL, go_time};
 
 /// Returns a network's scope in Docker's terms. Docker says "swarm" where `cnm ls` says "cluster".
-fn scope_of_docker(network: &NetworkConfig) -> &'static str {
+fn docker_scope(network: &NetworkConfig) -> &'static str {
     if scope(network) == "cluster" { "swarm" } else { "local" }
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn summary(network: &NetworkConfig, endpoints: Option<usize>, length:
         "ID": if length == Length::Short { short_id(&metadata.id) } else { &metadata.id },
         "Name": network.name,
         "Driver": driver(network),
-        "Scope": scope_of_docker(network),
+        "Scope": docker_scope(network),
         "IPv4": has_family(network, Family::V4).to_string(),
         "IPv6": has_family(network, Family::V6).to_string(),
         "Internal": is_internal(network).to_string(),
@@ -52,7 +52,7 @@ pub(crate) fn details(network: &NetworkConfig, endpoints: Option<&[&Attachment]>
         "Name": network.name,
         "Id": metadata.id,
         "Created": network.created(),
-        "Scope": scope_of_docker(network),
+        "Scope": docker_scope(network),
         "Driver": driver(network),
         "EnableIPv4": has_family(network, Family::V4),
         "EnableIPv6": has_family(network, Family::V6),
@@ -90,14 +90,14 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
     let first = lowest.start.unwrap_or(subnet.network());
     let last = highest.end.unwrap_or(subnet.broadcast());
     // Split the range into CIDR blocks. If one block covers the range exactly, print that block.
-    let mut parts = match (first, last) {
+    let mut blocks = match (first, last) {
         // The minimum prefix length 0 allows blocks of any size.
         (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::V4(Ipv4Subnets::new(first, last, 0)),
         (IpAddr::V6(first), IpAddr::V6(last)) => IpSubnets::V6(Ipv6Subnets::new(first, last, 0)),
         _ => return None,
     };
-    match (parts.next(), parts.next()) {
-        (Some(whole), None) => Some(whole.to_string()),
+    match (blocks.next(), blocks.next()) {
+        (Some(block), None) => Some(block.to_string()),
         _ => Some(format!("{first}-{last}")),
     }
 }
@@ -107,8 +107,8 @@ fn ip_range(lowest: &AddressRange<'_>, highest: &AddressRange<'_>) -> Option<Str
 fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     let ranges = network.ranges();
     let mut configs = Vec::new();
-    for (at, range) in ranges.iter().enumerate() {
-        if !ranges[..at].iter().any(|earlier| earlier.subnet == range.subnet) {
+    for (index, range) in ranges.iter().enumerate() {
+        if !ranges[..index].iter().any(|earlier| earlier.subnet == range.subnet) {
             let last = ranges.iter().rev().find(|other| other.subnet == range.subnet);
             configs.push(ipam_config(network, range, last.unwrap_or(range)));
         }
@@ -123,17 +123,17 @@ fn ipam_configs(network: &NetworkConfig) -> Vec<Value> {
     configs
 }
 
-fn ipam_config(network: &NetworkConfig, range: &AddressRange<'_>, last: &AddressRange<'_>) -> Value {
-    let mut config = json!({"Subnet": range.subnet});
-    let subnet = range.subnet.parse::<IpNet>().ok();
+fn ipam_config(network: &NetworkConfig, first_range: &AddressRange<'_>, last_range: &AddressRange<'_>) -> Value {
+    let mut config = json!({"Subnet": first_range.subnet});
+    let subnet = first_range.subnet.parse::<IpNet>().ok();
     // host-local's default gateway is the subnet's first address. Overlays show none, because each host has its own
     // gateway.
     let has_default = ipam_driver(network) == DEFAULT_IPAM && scope(network) == "local";
     let default_gateway = if has_default { subnet.and_then(first_address) } else { None };
-    if let Some(gateway) = range.gateway.or(default_gateway) {
+    if let Some(gateway) = first_range.gateway.or(default_gateway) {
         config["Gateway"] = json!(gateway);
     }
-    if let Some(addresses) = ip_range(range, last) {
+    if let Some(addresses) = ip_range(first_range, last_range) {
         config["IPRange"] = json!(addresses);
     }
     for (name, address) in network.ipam().map(|ipam| ipam.auxiliary_addresses()).unwrap_or_default() {

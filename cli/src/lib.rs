@@ -114,8 +114,8 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
     // cnm may know a Docker network only by its id, for example right after `docker network create`. Ask Docker about
     // the network names on the command line, so that the command finds such a network, too.
     if is_root() {
-        for wanted in names.into_iter().flatten() {
-            docker_driver::learn_names(runtime, |name| name == wanted);
+        for network_name in names.into_iter().flatten() {
+            docker_driver::learn_names(runtime, |name| name == network_name);
         }
     }
 
@@ -123,7 +123,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Create(arguments) => network::create(runtime, arguments),
         NetworkCommand::Rm(arguments) => {
             wait_for_deleted_sandboxes(runtime)?;
-            let removed = visit_all(runtime, |runtime| network::remove(runtime, &arguments));
+            let removed = run_batched(runtime, |runtime| network::remove(runtime, &arguments));
             // Update the sandboxes' DNS files in `/etc/netns`, which may still refer to a removed network.
             name_files::update_all(runtime);
             removed
@@ -131,7 +131,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         NetworkCommand::Ls(arguments) => network::list(runtime, &arguments, style),
         NetworkCommand::Inspect(arguments) => network::inspect(runtime, &arguments, style),
         NetworkCommand::Graph(arguments) => {
-            visit_all(runtime, |runtime| commands::graph::graph(runtime, &arguments, style))
+            run_batched(runtime, |runtime| commands::graph::graph(runtime, &arguments, style))
         }
         NetworkCommand::Exists { network } => network::exists(runtime, &network),
         NetworkCommand::Connect(arguments) => connect::connect(runtime, arguments, style),
@@ -144,15 +144,15 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
         }
         // Root is not required here, because only some networks need it for their status.
         NetworkCommand::Status { network: Some(network) } => {
-            visit_all(runtime, |runtime| status::of_network(runtime, &network, style))
+            run_batched(runtime, |runtime| status::of_network(runtime, &network, style))
         }
         NetworkCommand::Status { network: None } => {
             require_root()?;
-            visit_all(runtime, |runtime| status::of_host(runtime, style))
+            run_batched(runtime, |runtime| status::of_host(runtime, style))
         }
         NetworkCommand::Trace(arguments) => {
             require_root()?;
-            visit_all(runtime, |runtime| commands::trace::trace(runtime, arguments, style))
+            run_batched(runtime, |runtime| commands::trace::trace(runtime, arguments, style))
         }
         NetworkCommand::Prune(arguments) => {
             require_root()?;
@@ -161,14 +161,14 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
             let unused = prune::choose_unused_networks(runtime, &arguments)?;
             prepare_change()?;
             let is_dry_run = arguments.dry_run;
-            let pruned = visit_all(runtime, |runtime| prune::prune(runtime, arguments, &unused, style));
+            let pruned = run_batched(runtime, |runtime| prune::prune(runtime, arguments, &unused, style));
             if !is_dry_run {
                 name_files::update_all(runtime);
             }
             pruned
         }
         NetworkCommand::Repair(arguments) => {
-            let repaired = visit_all(runtime, |runtime| repair::repair(runtime, &arguments, style));
+            let repaired = run_batched(runtime, |runtime| repair::repair(runtime, &arguments, style));
             if !arguments.dry_run && !arguments.watch {
                 name_files::update_all(runtime);
             }
@@ -187,7 +187,7 @@ fn run_network_command(runtime: &Runtime, command: NetworkCommand, style: Style)
 
 /// Runs a command that may visit every network and container. Reuses plugin processes and caches netlink dumps for
 /// speed, and shows the progress.
-fn visit_all<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
+fn run_batched<T>(runtime: &Runtime, command: impl FnOnce(&Runtime) -> T) -> T {
     linux::cache_lists();
     let _progress = system::progress::show();
     command(&runtime.batched())

@@ -5,6 +5,9 @@ use std::io::{self, IsTerminal};
 use cni::{Code, Error};
 use serde_json::Value;
 
+/// The number of spaces between the columns of a table.
+const COLUMN_GAP: usize = 3;
+
 /// What a command prints.
 pub(crate) struct Output {
     /// The human-readable output, which is printed on stdout.
@@ -70,24 +73,24 @@ impl Style {
         Self { colour: stream.is_terminal() && !no_colour && !is_dumb }
     }
 
-    fn escape(self, code: &str, text: &str) -> String {
+    fn with_ansi_code(self, code: &str, text: &str) -> String {
         if self.colour && !text.is_empty() { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
     }
 
     pub(crate) fn bold(self, text: &str) -> String {
-        self.escape("1", text)
+        self.with_ansi_code("1", text)
     }
 
     pub(crate) fn green(self, text: &str) -> String {
-        self.escape("32", text)
+        self.with_ansi_code("32", text)
     }
 
     pub(crate) fn bold_red(self, text: &str) -> String {
-        self.escape("1;31", text)
+        self.with_ansi_code("1;31", text)
     }
 
     pub(crate) fn dim(self, text: &str) -> String {
-        self.escape("2", text)
+        self.with_ansi_code("2", text)
     }
 
     /// Formats a line like `gateway 10.0.0.1 on eth0`, indented and with the label padded. The remark may be empty.
@@ -132,7 +135,7 @@ impl Style {
                 // count towards the column's width.
                 let is_last = column + 1 == cells.len();
                 let width_of_column = widths.get(column).copied().unwrap_or_default();
-                let padding = if is_last { 0 } else { width_of_column.saturating_sub(width(cell)) + 3 };
+                let padding = if is_last { 0 } else { width_of_column.saturating_sub(width(cell)) + COLUMN_GAP };
                 text.push_str(&" ".repeat(padding));
             }
             text.push('\n');

@@ -114,19 +114,22 @@ impl From<AttachmentArguments> for Selector {
 }
 
 impl AttachmentArguments {
-    /// Fills in missing options from the environment variables that cnitool reads. `variable` looks up a variable's
-    /// value.
-    pub(super) fn add_variables(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
-        let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
+    /// Fills in missing options from the environment variables that cnitool reads. `read_variable` looks up a
+    /// variable's value.
+    pub(super) fn fill_from_environment(
+        &mut self,
+        read_variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<(), String> {
+        let read_variable = |name: &str| read_variable(name).filter(|value| !value.is_empty());
         if self.ifname.is_none() {
-            self.ifname = variable("CNI_IFNAME");
+            self.ifname = read_variable("CNI_IFNAME");
         }
         if self.args.is_none() {
-            let args = variable("CNI_ARGS").map(|text| parse_args(&text)).transpose();
+            let args = read_variable("CNI_ARGS").map(|text| parse_args(&text)).transpose();
             self.args = args.map_err(|error| format!("CNI_ARGS: {error}"))?;
         }
         if self.capabilities.is_none() {
-            let capabilities = variable("CAP_ARGS").map(|text| parse_capabilities(&text)).transpose();
+            let capabilities = read_variable("CAP_ARGS").map(|text| parse_capabilities(&text)).transpose();
             self.capabilities = capabilities.map_err(|error| format!("CAP_ARGS: {error}"))?;
         }
         Ok(())

@@ -35,7 +35,7 @@ pub(crate) use trace::TraceArguments;
 const HELP_WIDTH: usize = 100;
 
 /// The environment variable by which a completion script asks for completions. Its value is the shell's name.
-const COMPLETE: &str = "CNM_COMPLETE";
+const COMPLETE_VARIABLE: &str = "CNM_COMPLETE";
 
 const MAIN_HELP: &str = "\
 NETWORK is the name or ID of a network. `cnm network create` writes it to a file in /etc/cni/net.d.
@@ -293,24 +293,24 @@ pub(crate) enum SandboxCommand {
     },
 }
 
-/// Parses the command line, which begins with the name of the program. `variable` returns the value of an environment
-/// variable. Returns the command, and whether its output is JSON.
+/// Parses the command line, which begins with the name of the program. `read_variable` returns the value of an
+/// environment variable. Returns the command, and whether its output is JSON.
 ///
 /// # Errors
 /// If the command line is wrong, or asks for help.
 pub(crate) fn parse(
     line: impl IntoIterator<Item = OsString>,
-    variable: &dyn Fn(&str) -> Option<String>,
+    read_variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Command, bool), clap::Error> {
     let line = Vec::from_iter(line);
     let parsed = Arguments::try_parse_from(&line).map_err(explain_unsupported_option);
-    let arguments = parsed.map_err(|error| without_keys(error, &line))?;
+    let arguments = parsed.map_err(|error| redact_keys(error, &line))?;
     let command = if arguments.version { Some(Command::Version) } else { arguments.command };
     let mut command =
         command.ok_or_else(|| Arguments::command().error(ErrorKind::MissingSubcommand, "a command is missing"))?;
     if let Command::Network(command) | Command::NetworkGroup(command) = &mut command {
         command
-            .add_variables(variable)
+            .fill_from_environment(read_variable)
             .map_err(|error| Arguments::command().error(ErrorKind::ValueValidation, error))?;
     }
     Ok((command, arguments.json))
@@ -329,7 +329,7 @@ fn explain_unsupported_option(error: clap::Error) -> clap::Error {
 }
 
 /// Redacts the cluster's key from a usage error, which may quote a join token from the command line.
-fn without_keys(error: clap::Error, line: &[OsString]) -> clap::Error {
+fn redact_keys(error: clap::Error, line: &[OsString]) -> clap::Error {
     if !error.use_stderr() || !line.iter().any(|word| token::is_secret(&word.to_string_lossy())) {
         return error;
     }
@@ -341,7 +341,7 @@ pub(crate) fn completion(shell: Shell) -> String {
     let mut script = Vec::new();
     if let Some(completer) = Shells::builtins().completer(&shell.to_string()) {
         // Writing to a vector cannot fail.
-        let _ = completer.write_registration(COMPLETE, "cnm", "cnm", "cnm", &mut script);
+        let _ = completer.write_registration(COMPLETE_VARIABLE, "cnm", "cnm", "cnm", &mut script);
     }
     if shell == Shell::Zsh {
         // zsh autoloads the script as the function `_cnm` at the first completion, and expects that call to return
@@ -353,7 +353,7 @@ pub(crate) fn completion(shell: Shell) -> String {
 
 /// If the script of [`completion`] has called `cnm`, prints the completions of a command line and ends the process.
 pub(crate) fn complete() {
-    CompleteEnv::with_factory(Arguments::command).var(COMPLETE).complete();
+    CompleteEnv::with_factory(Arguments::command).var(COMPLETE_VARIABLE).complete();
 }
 
 /// Returns the file name and the roff source of each command's manual page.
@@ -383,11 +383,13 @@ pub(crate) fn write_manual(directory: &Path) -> io::Result<()> {
 
 impl NetworkCommand {
     /// Fills in missing options from `CNI_IFNAME`, `CNI_ARGS` and `CAP_ARGS`, as cnitool does.
-    fn add_variables(&mut self, variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
+    fn fill_from_environment(&mut self, read_variable: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
         match self {
-            Self::Connect(arguments) => arguments.attachment.add_variables(variable),
-            Self::Disconnect(arguments) | Self::Del(arguments) => arguments.attachment.add_variables(variable),
-            Self::Check(arguments) => arguments.add_variables(variable),
+            Self::Connect(arguments) => arguments.attachment.fill_from_environment(read_variable),
+            Self::Disconnect(arguments) | Self::Del(arguments) => {
+                arguments.attachment.fill_from_environment(read_variable)
+            }
+            Self::Check(arguments) => arguments.fill_from_environment(read_variable),
             _ => Ok(()),
         }
     }

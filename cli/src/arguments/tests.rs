@@ -2,8 +2,8 @@ use clap::error::ErrorKind;
 
 use super::*;
 
-fn parse_with(line: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<(Command, bool), clap::Error> {
-    parse(std::iter::once("cnm").chain(line.split_whitespace()).map(OsString::from), variable)
+fn parse_with(line: &str, read_variable: &dyn Fn(&str) -> Option<String>) -> Result<(Command, bool), clap::Error> {
+    parse(std::iter::once("cnm").chain(line.split_whitespace()).map(OsString::from), read_variable)
 }
 
 fn command(line: &str) -> Command {
@@ -53,13 +53,14 @@ fn connect_has_options() {
 
 #[test]
 fn variables_replace_missing_options() {
-    let variable = |name: &str| match name {
+    let read_variable = |name: &str| match name {
         "CNI_IFNAME" => Some("net0".to_owned()),
         "CNI_ARGS" => Some("A=1;".to_owned()),
         "CAP_ARGS" => Some(String::new()),
         _ => None,
     };
-    let (Command::Network(NetworkCommand::Check(check)), _) = parse_with("check n s -i x", &variable).unwrap() else {
+    let (Command::Network(NetworkCommand::Check(check)), _) = parse_with("check n s -i x", &read_variable).unwrap()
+    else {
         panic!()
     };
     assert_eq!((check.ifname.as_deref(), check.capabilities), (Some("x"), None));

@@ -20,7 +20,7 @@ use problem::Problem;
 use serde_json::json;
 
 use crate::arguments::ClusterCommand;
-use crate::hosts::{agent_state, last_contact, tested_table};
+use crate::hosts::{agent_state, last_contact, port_test_table};
 use crate::output::{Output, Style, cell, fit, sort_key};
 
 /// The maximum number of bytes that are read from the standard input as a token.
@@ -107,7 +107,7 @@ fn join(runtime: &Runtime, token: &Token, style: Style) -> Result<Output, Error>
     }
 
     let mut text =
-        format!("{}\n\n{}", style.green("this host is a member of the cluster"), tested_table(&status.hosts, style));
+        format!("{}\n\n{}", style.green("this host is a member of the cluster"), port_test_table(&status.hosts, style));
     for problem in &status.problems {
         text += &style.problem(&problem.msg, &problem.details);
     }
@@ -158,7 +158,7 @@ fn list_subnets(subnets: &BTreeSet<IpNet>) -> String {
 fn leave(runtime: &Runtime) -> Result<Output, Error> {
     let removed = membership::leave(runtime)?;
     let text = match &removed {
-        Some(removed) => describe(removed, "has left the cluster"),
+        Some(removed) => describe_removed_host(removed, "has left the cluster"),
         None => "the files of overlay-agent are deleted. The agent was not running, so the other hosts were not \
                  notified. To free this host's subnets, run on another host: cnm cluster rm HOST\n"
             .to_owned(),
@@ -176,11 +176,15 @@ fn remove(hosts: &[String]) -> Output {
             Err(error) => errors.push(error),
         }
     }
-    Output { text: removed.iter().map(|host| describe(host, "is removed")).collect(), json: json!(removed), errors }
+    Output {
+        text: removed.iter().map(|host| describe_removed_host(host, "is removed")).collect(),
+        json: json!(removed),
+        errors,
+    }
 }
 
-/// Formats the line for a host that is gone from the cluster. `what` is the verb phrase, like `is removed`.
-fn describe(Removed { host, subnets }: &Removed, what: &str) -> String {
+/// Formats the line for a host that is gone from the cluster. `verb_phrase` is, for example, `is removed`.
+fn describe_removed_host(Removed { host, subnets }: &Removed, verb_phrase: &str) -> String {
     let free = if subnets.is_empty() { String::new() } else { format!("; free again: {}", list_subnets(subnets)) };
-    format!("{} {what}{free}\n", cell(host))
+    format!("{} {verb_phrase}{free}\n", cell(host))
 }

@@ -24,7 +24,7 @@ use system::progress;
 
 use crate::arguments::GraphArguments;
 use crate::graph::{Container, GraphNetwork, cluster, svg, text};
-use crate::ingress_ports::{PublishedPort, ports_of_hosts};
+use crate::ingress_ports::{PublishedPort, list_ingress_ports};
 use crate::output::{Length, Output, Style};
 
 /// Runs `cnm graph [NETWORK…]`, which draws the networks as text or SVG. CHECK needs root, so other users do not see
@@ -36,17 +36,17 @@ pub(crate) fn graph(runtime: &Runtime, arguments: &GraphArguments, style: Style)
     let mut configurations = store::networks(runtime)?;
     let attachments = runtime.readable_attachments()?.unwrap_or_default();
     store::results::add_networks(runtime, &mut configurations, &attachments);
-    let mut host = if is_root() { Some(Linux::open(None)?) } else { None };
+    let mut kernel = if is_root() { Some(Linux::open(None)?) } else { None };
 
-    let names = select_networks(runtime, arguments, &configurations, &attachments, host.as_mut())?;
+    let names = select_networks(runtime, arguments, &configurations, &attachments, kernel.as_mut())?;
     let status = query_agent(arguments, &configurations);
-    let ports = ports_of_hosts(&status);
+    let ports = list_ingress_ports(&status);
     let locator = Locator::default();
     let mut containers = describe_containers(runtime, &locator, &attachments, &names);
 
     let mut networks = Vec::new();
     for name in progress::count("network", names) {
-        let mut network = describe_network(&name, &configurations, host.as_mut())?;
+        let mut network = describe_network(&name, &configurations, kernel.as_mut())?;
         network.ports = ports.iter().filter(|port| port.network == name).map(describe_port).collect();
         add_containers(&mut network, &locator, containers.remove(name.as_str()).unwrap_or_default());
         network.sort();
@@ -72,7 +72,7 @@ fn select_networks(
     arguments: &GraphArguments,
     configurations: &[NetworkConfig],
     attachments: &[Attachment],
-    host: Option<&mut Linux>,
+    kernel: Option<&mut Linux>,
 ) -> Result<BTreeSet<String>, Error> {
     if !arguments.networks.is_empty() {
         return arguments.networks.iter().map(|name| store::used_network_name(runtime, name, attachments)).collect();
@@ -82,8 +82,8 @@ fn select_networks(
     let mut names: BTreeSet<String> = user_defined.map(|network| network.name.clone()).collect();
     let visible_attachments = attachments.iter().filter(|attachment| !attachment.is_loopback());
     names.extend(visible_attachments.map(|attachment| attachment.network.clone()));
-    if let Some(host) = host {
-        names.extend(lifecycle::networks_with_links(host)?);
+    if let Some(kernel) = kernel {
+        names.extend(lifecycle::networks_with_links(kernel)?);
     }
     Ok(names)
 }
@@ -126,11 +126,11 @@ fn describe_containers<'a>(
 fn describe_network(
     name: &str,
     configurations: &[NetworkConfig],
-    host: Option<&mut Linux>,
+    kernel: Option<&mut Linux>,
 ) -> Result<GraphNetwork, Error> {
     let mut network = GraphNetwork { name: name.to_owned(), ..GraphNetwork::default() };
     let Some(configuration) = configurations.iter().find(|configuration| configuration.name == name) else {
-        network.problems = problems_without_file(host, name)?;
+        network.problems = problems_without_file(kernel, name)?;
         return Ok(network);
     };
 
@@ -139,7 +139,7 @@ fn describe_network(
     // No configuration file was found for the network, only a container's saved result. Report the file as deleted,
     // unless another program has created the network: its file may be in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
-        network.problems = problems_without_file(host, name)?;
+        network.problems = problems_without_file(kernel, name)?;
     }
     Ok(network)
 }
@@ -162,10 +162,10 @@ fn describe_port(port: &PublishedPort) -> String {
 }
 
 /// Returns the problems of a network whose configuration file was deleted, including its unused links. The links are
-/// omitted if `host`, the connection to the kernel, is `None` because the user is not root.
-fn problems_without_file(host: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
+/// omitted if `kernel` is `None` because the user is not root.
+fn problems_without_file(kernel: Option<&mut Linux>, name: &str) -> Result<Vec<String>, Error> {
     let mut problems = vec!["its file was deleted".to_owned()];
-    let links = host.map_or(Ok(Vec::new()), |host| lifecycle::unused_links(host, name))?;
+    let links = kernel.map_or(Ok(Vec::new()), |kernel| lifecycle::unused_links(kernel, name))?;
     if !links.is_empty() {
         let links: Vec<String> = links.into_iter().map(|link| link.name).collect();
         problems.push(format!("nothing uses its links {}: remove them with `cnm prune`", links.join(", ")));
@@ -180,7 +180,7 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
         ifname: attachment.ifname.clone(),
         addresses: attachment.addresses().into_iter().map(address).collect(),
         ports: published_ports(attachment),
-        problems: problems(runtime, locator, attachment),
+        problems: find_container_problems(runtime, locator, attachment),
     }
 }
 
@@ -190,21 +190,21 @@ fn published_ports(attachment: &Attachment) -> Vec<String> {
     let mappings =
         ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
     let describe = |mapping: &Value| {
-        let host = mapping_field(mapping, "hostPort");
-        let container = mapping_field(mapping, "containerPort");
+        let host_port = mapping_field(mapping, "hostPort");
+        let container_port = mapping_field(mapping, "containerPort");
         let address = match mapping_field(mapping, "hostIP").as_str().unwrap_or_default() {
             "" | "0.0.0.0" | "::" => String::new(),
             v6 if v6.contains(':') => format!("[{v6}]:"),
             v4 => format!("{v4}:"),
         };
         let protocol = mapping_field(mapping, "protocol").as_str().filter(|protocol| !protocol.is_empty());
-        format!("{address}{host}→{container}/{}", protocol.unwrap_or("tcp").to_ascii_lowercase())
+        format!("{address}{host_port}→{container_port}/{}", protocol.unwrap_or("tcp").to_ascii_lowercase())
     };
     mappings.flatten().map(describe).collect()
 }
 
 /// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.
-fn problems(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Vec<String> {
+fn find_container_problems(runtime: &Runtime, locator: &Locator, attachment: &Attachment) -> Vec<String> {
     if locator.netns_state(attachment) == NetnsState::Deleted {
         let command = format!("cnm prune {}", attachment.network);
         return vec![format!("its network namespace was deleted: remove what is left with `{command}`")];

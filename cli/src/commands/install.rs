@@ -185,10 +185,10 @@ fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
 /// Warns if the shell, runtimes or systemd find the files of another installation first.
 fn warn_of_hiding_files(layout: &Layout<'_>) {
     let unit_names: Vec<&str> = layout.units.iter().map(|(name, _)| *name).collect();
-    let mut files = hiding_files(hidden::COMMANDS, &layout.bin_dir, &COMMANDS);
+    let mut files = hiding_files(hidden::COMMAND_PATH, &layout.bin_dir, &COMMANDS);
     files.extend(hiding_files(PLUGINS, &layout.plugin_dir, &["bridge"]));
-    files.extend(hiding_files(hidden::DRIVERS, &layout.driver_dir, &layout.driver_names));
-    files.extend(hiding_files(hidden::UNITS, &layout.unit_dir, &unit_names));
+    files.extend(hiding_files(hidden::DRIVER_PATH, &layout.driver_dir, &layout.driver_names));
+    files.extend(hiding_files(hidden::UNIT_PATH, &layout.unit_dir, &unit_names));
 
     if !files.is_empty() {
         let files: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
@@ -263,17 +263,17 @@ fn start_units(installation: &mut Installation) -> String {
 
 /// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
-    let mut plugins = own_plugins().map_err(|error| {
+    let mut binary = own_plugins().map_err(|error| {
         Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
     })?;
-    if !plugins.exists() && plugins.with_file_name("host-local").exists() {
+    if !binary.exists() && binary.with_file_name("host-local").exists() {
         // The output of `make` has no file `cnm-plugins`. The multicall binary exists there only under the plugins'
         // names, so use one of these names.
-        plugins.set_file_name("host-local");
+        binary.set_file_name("host-local");
     }
-    let listed = run(&Call { arguments: &["--plugins"], ..Call::new(&plugins) }).map_err(|error| {
-        Error::io("execute", &plugins, error)
+    let output = run(&Call { arguments: &["--plugins"], ..Call::new(&binary) }).map_err(|error| {
+        Error::io("execute", &binary, error)
             .with_details("run `cnm install` from the unpacked archive; a package needs no `cnm install`")
     })?;
-    Ok((plugins, String::from_utf8_lossy(&listed.stdout).into_owned()))
+    Ok((binary, String::from_utf8_lossy(&output.stdout).into_owned()))
 }

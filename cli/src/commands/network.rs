@@ -98,12 +98,13 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     let attachments = runtime.readable_attachments()?;
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
     networks.extend(remote_overlays::list(runtime, &networks));
-    let endpoints = |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
+    let count_endpoints =
+        |network: &NetworkConfig| endpoints_of(&attachments, network).map(|count_endpoints| count_endpoints.len());
     // A table's headings are the field names of an example network. Choose the example before filtering, which may
     // leave no network. The unfiltered list is never empty, because it has the built-in networks.
     let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
     networks.retain(|network| {
-        let usage = match endpoints(network) {
+        let usage = match count_endpoints(network) {
             Some(1..) => Usage::InUse,
             Some(0) | None => Usage::Unused,
         };
@@ -116,7 +117,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
         if arguments.no_trunc { id.clone() } else { short_id(id).to_owned() }
     };
     let length = if arguments.no_trunc { Length::Full } else { Length::Short };
-    let summary = |network: &NetworkConfig| inspect::summary(network, endpoints(network), length);
+    let summary = |network: &NetworkConfig| inspect::summary(network, count_endpoints(network), length);
     let has_headings = format.as_ref().map_or(!arguments.quiet, |format| format.is_table);
     let text: String = if let Some(format) = format {
         format.print(&networks.iter().map(summary).collect::<Vec<_>>(), &example, style)?
@@ -127,15 +128,15 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
             let driver = driver(network).to_owned();
             let scope = scope(network).to_owned();
             let subnets = network.subnets().join(", ");
-            [id(network), network.name.clone(), driver, scope, subnets, count_text(endpoints(network))]
+            [id(network), network.name.clone(), driver, scope, subnets, count_text(count_endpoints(network))]
         };
         let rows: Vec<_> = networks.iter().map(row).collect();
         style.table(["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "ENDPOINTS"], &rows)
     };
 
-    let omitted = usize::from(has_headings && arguments.noheading);
-    let text = text.split_inclusive('\n').skip(omitted).collect();
-    let json = networks.iter().map(|network| summary_json(network, endpoints(network))).collect();
+    let skipped_lines = usize::from(has_headings && arguments.noheading);
+    let text = text.split_inclusive('\n').skip(skipped_lines).collect();
+    let json = networks.iter().map(|network| summary_json(network, count_endpoints(network))).collect();
     Ok(Output::new(text, json))
 }
 

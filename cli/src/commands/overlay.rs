@@ -16,7 +16,7 @@ use crate::output::{Output, Style, cell, fit};
 /// An overlay network that has no container on this host. Its containers cannot be listed, because `overlay-agent`
 /// learns only about the containers in the overlays that its own host uses.
 #[derive(Serialize)]
-struct OtherNetwork {
+struct RemoteOverlay {
     name: String,
     vni: Vni,
     subnets: Vec<String>,
@@ -27,20 +27,20 @@ struct OtherNetwork {
 /// Shows the hosts, overlays, containers, ingress ports and problems that `overlay-agent` on this host knows.
 pub(crate) fn overlay(runtime: &Runtime, style: Style) -> Result<Output, Error> {
     let (status, mut json) = agent::status_with_json()?;
-    let other_networks = list_other_networks(runtime, &status);
-    if !other_networks.is_empty() {
-        json["otherNetworks"] = json!(other_networks);
+    let remote_overlays = list_remote_overlays(runtime, &status);
+    if !remote_overlays.is_empty() {
+        json["otherNetworks"] = json!(remote_overlays);
     }
-    Ok(Output::new(text(&status, &other_networks, style), json))
+    Ok(Output::new(text(&status, &remote_overlays, style), json))
 }
 
-fn list_other_networks(runtime: &Runtime, status: &Status) -> Vec<OtherNetwork> {
+fn list_remote_overlays(runtime: &Runtime, status: &Status) -> Vec<RemoteOverlay> {
     let mut networks = Vec::new();
     for OverlayDefinition { name, vni, subnets, .. } in definitions::list_all(runtime) {
         if status.networks.iter().all(|local| local.definition.name != name) {
             let hosts = status.hosts.iter().filter(|host| !host.down && host.tunnel_addresses.contains_key(&vni));
             let hosts = hosts.map(|host| host.name.clone()).collect();
-            networks.push(OtherNetwork {
+            networks.push(RemoteOverlay {
                 name,
                 vni,
                 subnets: subnets.iter().map(ToString::to_string).collect(),
@@ -51,7 +51,7 @@ fn list_other_networks(runtime: &Runtime, status: &Status) -> Vec<OtherNetwork> 
     networks
 }
 
-fn text(status: &Status, other_networks: &[OtherNetwork], style: Style) -> String {
+fn text(status: &Status, remote_overlays: &[RemoteOverlay], style: Style) -> String {
     let hosts: Vec<_> = status.hosts.iter().map(host_row).collect();
     let mut text =
         style.table(["HOST", "ADDRESS", "AGENT", "LAST CONTACT", "ROUND TRIP", "ENCRYPTED", "VERSION"], &hosts);
@@ -69,8 +69,8 @@ fn text(status: &Status, other_networks: &[OtherNetwork], style: Style) -> Strin
         let ports: Vec<_> = ports.iter().map(|row| row.each_ref().map(|text| fit(text, usize::MAX))).collect();
         text += &format!("\n{}", style.table(["NETWORK", "PORT OF ALL HOSTS", "CONTAINERS"], &ports));
     }
-    if !other_networks.is_empty() {
-        let rows: Vec<_> = other_networks.iter().map(other_network_row).collect();
+    if !remote_overlays.is_empty() {
+        let rows: Vec<_> = remote_overlays.iter().map(remote_overlay_row).collect();
         text += "\nNot in use on this host; to see their containers, run `cnm overlay` on a host that uses them:\n";
         text += &style.table(["NETWORK", "SUBNETS", "USED ON"], &rows);
     }
@@ -81,7 +81,7 @@ fn text(status: &Status, other_networks: &[OtherNetwork], style: Style) -> Strin
     text
 }
 
-fn other_network_row(network: &OtherNetwork) -> [String; 3] {
+fn remote_overlay_row(network: &RemoteOverlay) -> [String; 3] {
     [cell(&network.name), cell(&network.subnets.join(", ")), cell(&network.hosts.join(", "))]
 }
 

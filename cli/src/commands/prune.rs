@@ -98,12 +98,11 @@ fn report_text(report: &Report, options: &PruneOptions, style: Style) -> String 
 
 /// Returns a network's report for `--json`. `asked` lists the plugins whose GC was called.
 fn report_json(report: &Report, options: &PruneOptions) -> Value {
-    let endpoints = |attachments: &[Attachment]| endpoints_json(attachments);
     json!({
         "network": report.network,
         "dryRun": options.dry_run,
-        "removed": endpoints(&report.removed),
-        "kept": endpoints(&report.kept),
+        "removed": endpoints_json(&report.removed),
+        "kept": endpoints_json(&report.kept),
         "links": report.links,
         "asked": report.called,
         "note": report.note,

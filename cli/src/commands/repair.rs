@@ -87,20 +87,24 @@ pub(super) fn repair_containers(
     }
     let outcomes = repair::repair(runtime, network, mode)?;
 
-    let failed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
-    if failed > 0 {
+    let failed_count = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Failed(_))).count();
+    if failed_count > 0 {
         // Errors are printed without colours.
-        let text = host_text + &text(&outcomes, mode, Style::PLAIN) + &summary(&outcomes);
-        let msg = format!("{failed} of {} connections cannot be repaired\n{text}", outcomes.len());
+        let text = host_text + &describe_outcomes(&outcomes, mode, Style::PLAIN) + &describe_intact(&outcomes);
+        let msg = format!("{failed_count} of {} connections cannot be repaired\n{text}", outcomes.len());
         return Err(Error::new(Code::Internal, msg.trim_end()));
     }
     let locator = Locator::default();
     let json = outcomes.iter().map(|(attachment, outcome)| to_json(&locator, attachment, outcome, mode)).collect();
-    Ok(Repaired { changes: host_text + &text(&outcomes, mode, style), summary: summary(&outcomes), json })
+    Ok(Repaired {
+        changes: host_text + &describe_outcomes(&outcomes, mode, style),
+        summary: describe_intact(&outcomes),
+        json,
+    })
 }
 
 /// Returns a line for each attachment that is not intact, followed by the reasons.
-fn text(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> String {
+fn describe_outcomes(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> String {
     let mut text = String::new();
     let locator = Locator::default();
     for (attachment, outcome) in outcomes {
@@ -126,7 +130,7 @@ fn text(outcomes: &[(Attachment, Outcome)], mode: RepairMode, style: Style) -> S
 }
 
 /// Returns the line that counts the intact attachments. Empty if there are attachments, but none is intact.
-fn summary(outcomes: &[(Attachment, Outcome)]) -> String {
+fn describe_intact(outcomes: &[(Attachment, Outcome)]) -> String {
     match outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Intact)).count() {
         0 if !outcomes.is_empty() => String::new(),
         1 => "1 connection is intact\n".into(),

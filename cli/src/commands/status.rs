@@ -9,7 +9,7 @@ use networks::trace::probes::{ProbedConnection, Probes};
 use serde_json::json;
 use system::process::is_root;
 
-use crate::hosts::tested_table;
+use crate::hosts::port_test_table;
 use crate::output::{Output, Style, escape_control_characters, sort_key};
 
 /// Executes `cnm status` without an argument, which checks the whole host.
@@ -26,7 +26,7 @@ pub(crate) fn of_host(runtime: &Runtime, style: Style) -> Result<Output, Error> 
         tables.push(style.table(["NETWORK", "DRIVER", "CONTAINERS", "STATE"], &rows));
     }
     if !report.hosts.is_empty() {
-        tables.push(tested_table(&report.hosts, style));
+        tables.push(port_test_table(&report.hosts, style));
     }
 
     tables.push(probes_text(&report.probes, style));

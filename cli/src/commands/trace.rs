@@ -20,11 +20,11 @@ pub(crate) fn trace(runtime: &Runtime, arguments: TraceArguments, style: Style) 
     let family = if ipv6 { Some(Family::V6) } else { ipv4.then_some(Family::V4) };
     let options = TraceOptions { from, to, family, interface, size, lists_rules: verbose };
 
-    let of_docker = docker_driver::running_containers().unwrap_or_else(|error| {
+    let docker_containers = docker_driver::running_containers().unwrap_or_else(|error| {
         runtime.warn(format!("Docker's containers are not traced: {error}"));
         Vec::new()
     });
-    let (report, continuation) = trace::trace(runtime, &options, of_docker)?;
+    let (report, continuation) = trace::trace(runtime, &options, docker_containers)?;
 
     let mut text = format_report(&report, style);
     // If the packet's path continues on another host, print the command that traces the rest there.

@@ -72,15 +72,14 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
 }
 
 fn describe_backups(installation: &Installation, restored: &[PathBuf]) -> String {
-    let restored = restored.iter().map(|path| format!("restored {}\n", path.display()));
-    let kept = installation.remaining_backups().into_iter();
-    restored
-        .chain(
-            kept.map(|path| {
-                format!("kept {}, because another installer has replaced the plugin since\n", path.display())
-            }),
-        )
-        .collect()
+    let mut text = String::new();
+    for path in restored {
+        text += &format!("restored {}\n", path.display());
+    }
+    for path in installation.remaining_backups() {
+        text += &format!("kept {}, because another installer has replaced the plugin since\n", path.display());
+    }
+    text
 }
 
 /// `--restore-plugins`: restores the replaced plugins, and hands the running containers over to them. A container is
@@ -113,13 +112,17 @@ fn restore_replaced_plugins(runtime: &Runtime, installation: &Installation) -> R
 
 fn describe_containers(RevertReport { handed_over, to_restart, networks_to_change }: &RevertReport) -> String {
     let mut text = String::new();
-    text.extend(handed_over.iter().map(|one| format!("handed over {} in {}\n", one.container, one.network)));
+    text.extend(
+        handed_over
+            .iter()
+            .map(|connection| format!("handed over {} in {}\n", connection.container, connection.network)),
+    );
     if !to_restart.is_empty() {
         text += "warning: these containers still use cnm. Stop them, change their networks, and start them again:\n";
     }
-    for one in to_restart {
-        text += &format!("  {} in {}\n", one.container, one.network);
-        text.extend(one.reasons.iter().map(|reason| format!("    {reason}\n")));
+    for connection in to_restart {
+        text += &format!("  {} in {}\n", connection.container, connection.network);
+        text.extend(connection.reasons.iter().map(|reason| format!("    {reason}\n")));
     }
     if !networks_to_change.is_empty() {
         text += "warning: change these networks before you start a container in them:\n";
@@ -133,15 +136,15 @@ fn describe_containers(RevertReport { handed_over, to_restart, networks_to_chang
 
 /// Lists what will be deleted. If stdin is a terminal, also asks for confirmation. `plan` describes the expected
 /// outcome; nothing has been removed yet.
-fn announce(plan: &Cleared) -> Result<(), Error> {
+fn confirm_plan(plan: &Cleared) -> Result<(), Error> {
     if !plan.networks.is_empty() {
         eprintln!("These networks will be deleted: {}", plan.networks.join(", "));
     }
     if plan.has_left_cluster {
         eprintln!("This host will leave its cluster.");
     }
-    let is_asked = io::stdin().is_terminal() && (plan.has_left_cluster || !plan.networks.is_empty());
-    if is_asked && !confirm("Uninstall cnm?")? {
+    let must_ask = io::stdin().is_terminal() && (plan.has_left_cluster || !plan.networks.is_empty());
+    if must_ask && !confirm("Uninstall cnm?")? {
         return Err(Error::config("cnm is not uninstalled, and nothing was changed"));
     }
     Ok(())
@@ -155,7 +158,7 @@ fn is_packaged() -> bool {
 /// Stops the services, and removes everything but the installed files.
 fn clear_host(runtime: &Runtime, installation: &mut Installation) -> Result<Cleared, Error> {
     uninstall::check_unused(runtime)?;
-    announce(&uninstall::plan(runtime)?)?;
+    confirm_plan(&uninstall::plan(runtime)?)?;
 
     // Stop `cnm repair --watch` first, because it would restore what the next steps remove.
     if has_systemd() {

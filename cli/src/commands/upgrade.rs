@@ -52,10 +52,10 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     // `None` selects the containers of all networks.
     let repaired = repair_containers(runtime, None, RepairMode::Everything, Style::PLAIN);
     // Find the networks whose outgoing packets the host drops, and other firewalls' chains that drop by default.
-    let cut_off = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
+    let cut_off_messages = find_cut_off_networks(runtime).map_err(warn).unwrap_or_default();
     let chains = default_drop_chains().map_err(warn).unwrap_or_default();
     let has_published_ports = chains.iter().any(|chain| chain.has_ports());
-    let is_brief = caller == Caller::Install
+    let omits_summary = caller == Caller::Install
         && !has_published_ports
         && runtime.attachments().is_ok_and(|attachments| attachments.is_empty());
 
@@ -63,7 +63,7 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
         Ok(repaired) => {
             text.push_str(&repaired.changes);
             // The summary, like "3 connections are intact", would mislead if the host drops a network's packets.
-            if cut_off.is_empty() && !is_brief {
+            if cut_off_messages.is_empty() && !omits_summary {
                 text.push_str(&repaired.summary);
             }
             json["repaired"] = repaired.json;
@@ -77,9 +77,9 @@ pub(crate) fn upgrade(runtime: &Runtime, previous_version: Option<&str>, caller:
     if !chains.is_empty() {
         json["droppingChains"] = json!(chains);
     }
-    if !cut_off.is_empty() {
-        text.extend(cut_off.iter().map(|sentence| format!("{sentence}\n")));
-        json["cutOff"] = json!(cut_off);
+    if !cut_off_messages.is_empty() {
+        text.extend(cut_off_messages.iter().map(|sentence| format!("{sentence}\n")));
+        json["cutOff"] = json!(cut_off_messages);
     }
     Ok(Output::new(text, json))
 }

@@ -16,16 +16,19 @@ pub(crate) fn hosts(networks: &[GraphNetwork], status: &Status, length: Length) 
         networks: networks.to_vec(),
         ..GraphHost::default()
     };
-    [this_host].into_iter().chain(status.hosts.iter().map(|host| other_host(host, networks, status, length))).collect()
+    [this_host]
+        .into_iter()
+        .chain(status.hosts.iter().map(|host| describe_other_host(host, networks, status, length)))
+        .collect()
 }
 
 /// Describes another host, with its containers in the `drawn` networks.
-fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
+fn describe_other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, length: Length) -> GraphHost {
     let details = vec![host.address.ip().to_string(), round_trip(host)];
-    let mut described = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
+    let mut graph_host = GraphHost { name: host.name.clone(), details, ..GraphHost::default() };
     // A problem with a VNI (VXLAN network id) concerns one overlay. A problem without a VNI concerns the whole host.
     let problems = || status.problems.iter().filter(|problem| problem.host.as_ref() == Some(&host.name));
-    described.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
+    graph_host.problems.extend(problems().filter(|problem| problem.vni.is_none()).map(|problem| problem.msg.clone()));
 
     // The host takes part in an overlay if it has a tunnel address for the overlay's VNI.
     for overlay in status.networks.iter().filter(|network| host.tunnel_addresses.contains_key(&network.vni)) {
@@ -35,36 +38,38 @@ fn other_host(host: &status::Host, drawn: &[GraphNetwork], status: &Status, leng
         }
 
         let endpoints =
-            overlay.endpoints.iter().filter(|located| located.host == host.name && !located.endpoint.is_gateway());
+            overlay.endpoints.iter().filter(|entry| entry.host == host.name && !entry.endpoint.is_gateway());
         let mut network = GraphNetwork {
             name: name.clone(),
-            containers: endpoints.map(container).collect(),
+            containers: endpoints.map(describe_container).collect(),
             ..GraphNetwork::default()
         };
         network.sort();
         if length == Length::Short {
             network.shorten();
         }
-        described.networks.push(network);
+        graph_host.networks.push(network);
 
         let reported = problems().filter(|problem| problem.vni == Some(overlay.vni)).map(|problem| problem.msg.clone());
         let mut reasons: Vec<String> = reported.collect();
         if host.down {
             reasons.push(format!("down, so it is not in {name}"));
         }
-        described.broken_paths.extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
+        graph_host
+            .broken_paths
+            .extend(reasons.into_iter().map(|problem| BrokenPath { network: name.clone(), problem }));
     }
 
     // `!alive` means only that the agent's heartbeats have stopped; the containers may still be reachable. `down` means
     // that the host answers no pings either, so the forwarding entries for its containers were deleted.
-    if !host.alive && described.broken_paths.is_empty() {
-        described.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
+    if !host.alive && graph_host.broken_paths.is_empty() {
+        graph_host.problems.push(if host.down { "down" } else { "its agent is unreachable" }.into());
     }
-    described
+    graph_host
 }
 
-fn container(located: &status::Endpoint) -> Container {
-    let endpoint = &located.endpoint;
+fn describe_container(entry: &status::Endpoint) -> Container {
+    let endpoint = &entry.endpoint;
     let mut ports = Vec::new();
     for port in &endpoint.ports {
         let protocol =

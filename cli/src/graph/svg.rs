@@ -22,7 +22,7 @@ const MARGIN: f64 = 16.0;
 /// The horizontal and the vertical free space around a box.
 const SPACE: [f64; 2] = [90.0, 16.0];
 /// The maximum number of characters in a line, which is enough for an IPv6 address.
-const CHARACTERS: usize = 39;
+const MAX_LINE_LENGTH: usize = 39;
 /// Above this number of boxes, `layout-rs` is told not to minimise edge crossings, because that takes too long.
 const MAX_SORTED_BOXES: usize = 150;
 
@@ -54,7 +54,7 @@ pub(crate) fn draw(hosts: &[GraphHost], networks: &[GraphNetwork]) -> String {
 
 impl Picture {
     fn add_host(&mut self, host: &GraphHost, networks: &BTreeMap<&str, NodeHandle>) {
-        let mut lines = lines_of(&host.name, &host.details, &host.problems);
+        let mut lines = box_lines(&host.name, &host.details, &host.problems);
         lines.extend(problem_lines(host.broken_paths.iter().map(|path| &path.problem)));
         let host_node = self.add_box("host", lines);
 
@@ -67,7 +67,7 @@ impl Picture {
         }
         let is_cut_off = |network: &GraphNetwork| host.broken_paths.iter().any(|path| path.network == network.name);
         for (name, interfaces) in containers {
-            let mut lines = vec![("name", fit(&name, CHARACTERS))];
+            let mut lines = vec![("name", fit(&name, MAX_LINE_LENGTH))];
             interfaces.iter().for_each(|(_, container)| lines.extend(interface_lines(container)));
             let node = self.add_box("container", lines);
             self.add_edge("", host_node, node);
@@ -195,8 +195,8 @@ impl RenderBackend for Paths {
 }
 
 fn network_lines(network: &GraphNetwork) -> Vec<Line> {
-    let mut lines = lines_of(&network.name, std::iter::once(&network.driver).chain(&network.subnets), &[]);
-    let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", CHARACTERS));
+    let mut lines = box_lines(&network.name, std::iter::once(&network.driver).chain(&network.subnets), &[]);
+    let ports = network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", MAX_LINE_LENGTH));
     lines.extend(ports.map(|line| ("", line)));
     lines.extend(problem_lines(&network.problems));
     lines
@@ -205,19 +205,19 @@ fn network_lines(network: &GraphNetwork) -> Vec<Line> {
 fn interface_lines(container: &Container) -> impl Iterator<Item = Line> {
     let details = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
     // Pass an empty name and skip its line: the container's box already has a title.
-    lines_of("", details, &container.problems).into_iter().skip(1)
+    box_lines("", details, &container.problems).into_iter().skip(1)
 }
 
-fn lines_of<'a>(name: &str, details: impl IntoIterator<Item = &'a String>, problems: &[String]) -> Vec<Line> {
+fn box_lines<'a>(name: &str, details: impl IntoIterator<Item = &'a String>, problems: &[String]) -> Vec<Line> {
     let details = details.into_iter().map(String::as_str).filter(|word| !word.is_empty());
-    let mut lines = vec![("name", fit(name, CHARACTERS))];
-    lines.extend(wrap(details, "  ", CHARACTERS).into_iter().map(|line| ("", line)));
+    let mut lines = vec![("name", fit(name, MAX_LINE_LENGTH))];
+    lines.extend(wrap(details, "  ", MAX_LINE_LENGTH).into_iter().map(|line| ("", line)));
     lines.extend(problem_lines(problems));
     lines
 }
 
 fn problem_lines<'a>(problems: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = Line> {
-    let lines = problems.into_iter().flat_map(|problem| wrap(problem.split_whitespace(), " ", CHARACTERS));
+    let lines = problems.into_iter().flat_map(|problem| wrap(problem.split_whitespace(), " ", MAX_LINE_LENGTH));
     lines.map(|line| ("problem", line))
 }
 

@@ -7,6 +7,10 @@ use crate::output::{Style, fit};
 const WIDTH: usize = 80;
 /// Longer names are shortened to this width.
 const NAME_WIDTH: usize = 24;
+/// The width of a branch of the tree, like `├─ `.
+const BRANCH_WIDTH: usize = 3;
+/// The width of the gap after a name, and of the mark before a problem.
+const GAP_WIDTH: usize = 2;
 
 /// Draws each network as a tree with its containers. A tree that has more than one line is set off by empty lines.
 pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
@@ -26,7 +30,7 @@ pub(crate) fn draw(networks: &[GraphNetwork], style: Style) -> String {
 fn draw_network(network: &GraphNetwork, style: Style) -> String {
     let name = fit(&network.name, NAME_WIDTH);
     let details = std::iter::once(&network.driver).chain(&network.subnets).map(String::as_str);
-    let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - 2);
+    let mut details = wrap(details.filter(|word| !word.is_empty()), "  ", WIDTH - name.chars().count() - GAP_WIDTH);
     if details.is_empty() {
         // Add an empty detail, so that a network without details still gets a line for its name.
         details.push(String::new());
@@ -43,10 +47,10 @@ fn draw_network(network: &GraphNetwork, style: Style) -> String {
     // The last line of a shortened list of containers, like "… 5 more (--no-trunc)".
     let more = network.more_text();
     let bar = if network.containers.is_empty() && more.is_none() { "   " } else { "│  " };
-    for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - 3)) {
+    for line in network.ports.iter().flat_map(|port| wrap(port.split_whitespace(), " ", WIDTH - BRANCH_WIDTH)) {
         text.push_str(&format!("{bar}{line}\n"));
     }
-    text.push_str(&problems(&network.problems, bar, style));
+    text.push_str(&draw_problems(&network.problems, bar, style));
 
     let width = network.containers.iter().map(|container| fit(&container.name, NAME_WIDTH).chars().count()).max();
     for (number, container) in network.containers.iter().enumerate() {
@@ -71,20 +75,22 @@ fn draw_container(container: &Container, name_width: usize, branch: Branch, styl
     let (branch, bar) = if branch == Branch::Last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
     let words = std::iter::once(&container.ifname).chain(&container.addresses).chain(&container.ports);
     let mut text = String::new();
-    // The branch takes 3 columns, and the gap after the name takes 2.
-    for (number, line) in wrap(words.map(String::as_str), "  ", WIDTH - name_width - 5).iter().enumerate() {
+    for (number, line) in
+        wrap(words.map(String::as_str), "  ", WIDTH - name_width - BRANCH_WIDTH - GAP_WIDTH).iter().enumerate()
+    {
         let (start, name) = if number == 0 { (branch, fit(&container.name, NAME_WIDTH)) } else { (bar, String::new()) };
         let padding = " ".repeat(name_width - name.chars().count());
         text.push_str(&format!("{start}{}{padding}  {line}\n", style.bold(&name)));
     }
-    text + &problems(&container.problems, bar, style)
+    text + &draw_problems(&container.problems, bar, style)
 }
 
 /// Formats problems as wrapped lines, each prefixed with the tree's vertical `bar`.
-fn problems(problems: &[String], bar: &str, style: Style) -> String {
+fn draw_problems(problems: &[String], bar: &str, style: Style) -> String {
     let mut text = String::new();
     for problem in problems {
-        for (number, line) in wrap(problem.split_whitespace(), " ", WIDTH - 5).iter().enumerate() {
+        for (number, line) in wrap(problem.split_whitespace(), " ", WIDTH - BRANCH_WIDTH - GAP_WIDTH).iter().enumerate()
+        {
             let mark = if number == 0 { "! " } else { "  " };
             text.push_str(&format!("{bar}{}\n", style.bold_red(&format!("{mark}{line}"))));
         }

@@ -20,8 +20,8 @@ pub(super) fn backup_path(plugin: &Path) -> PathBuf {
 }
 
 /// Returns the paths that hold a file or symlink that cnm did not install.
-pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
-    let mut is_own = HashMap::new();
+pub(super) fn find_foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
+    let mut is_cnm_by_identity = HashMap::new();
     let mut foreign = Vec::new();
     for path in paths {
         let Ok(metadata) = path.symlink_metadata() else { continue };
@@ -34,10 +34,10 @@ pub(super) fn foreign_files(paths: &[PathBuf]) -> Result<Vec<&PathBuf>, Error> {
 
         // Copies of one binary have the same size and modification time. Read only one of the copies.
         let identity = copy_identity(&metadata);
-        if metadata.is_file() && !is_own.contains_key(&identity) {
-            is_own.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);
+        if metadata.is_file() && !is_cnm_by_identity.contains_key(&identity) {
+            is_cnm_by_identity.insert(identity, is_own_binary(path).map_err(|error| Error::io("read", path, error))?);
         }
-        if is_own.get(&identity) != Some(&true) {
+        if is_cnm_by_identity.get(&identity) != Some(&true) {
             foreign.push(path);
         }
     }
@@ -61,11 +61,13 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
         return Ok(());
     }
     let backup = backup_path(plugin);
-    let is_equal = || fs::read(plugin).is_ok_and(|content| fs::read(&backup).is_ok_and(|kept| kept == content));
+    let is_equal = || {
+        fs::read(plugin).is_ok_and(|content| fs::read(&backup).is_ok_and(|backup_content| backup_content == content))
+    };
     if backup.symlink_metadata().is_ok() && !is_equal() {
         let mut numbered = (1..=u32::MAX).map(|number| backup.with_extension(number.to_string()));
-        if let Some(free) = numbered.find(|path| path.symlink_metadata().is_err()) {
-            transaction.stage(&free, Content::Link(&backup))?;
+        if let Some(unused_path) = numbered.find(|path| path.symlink_metadata().is_err()) {
+            transaction.stage(&unused_path, Content::Link(&backup))?;
         }
     }
     transaction.stage(&backup, Content::Link(plugin))
@@ -74,7 +76,7 @@ pub(super) fn stage_backup(transaction: &mut Transaction, plugin: &Path) -> Resu
 /// Moves the backups of `plugins` back, and returns the restored paths. Skips a plugin that another installer has
 /// overwritten since `cnm install`, and keeps that plugin's backup.
 pub(super) fn restore(plugins: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
-    let foreign = foreign_files(plugins)?;
+    let foreign = find_foreign_files(plugins)?;
     let mut restored = Vec::new();
     for path in plugins {
         let backup = backup_path(path);

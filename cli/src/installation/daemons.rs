@@ -36,13 +36,14 @@ pub(crate) fn replace_daemons() -> Result<Vec<String>, Error> {
         Error::internal(format!("cannot list the processes in /proc: {error}"))
             .with_details("daemons may still run the previous version; make /proc readable, and run `cnm upgrade`")
     })?;
-    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of).collect();
+    let daemons: Vec<OldDaemon> = processes.filter_map(OldDaemon::of_process).collect();
     // Daemons newer than 0.1.0 execute their new binaries by themselves, so wait for them first.
     wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || !daemons.iter().any(OldDaemon::is_still_old));
     let mut replaced = Vec::new();
     for daemon in daemons {
         let name = format!("{} (process {})", daemon.program.display(), daemon.process.id());
-        match if daemon.is_still_old() { daemon.replace() } else { Ok(()) } {
+        let result = if daemon.is_still_old() { daemon.replace() } else { Ok(()) };
+        match result {
             Ok(()) => replaced.push(name),
             Err(error) => eprintln!("warning: {name} still runs the previous version: {error}; restart that process"),
         }
@@ -74,7 +75,7 @@ struct OldDaemon {
 impl OldDaemon {
     /// Returns `Some` if `process` is a cnm daemon whose binary was replaced. The daemon must either run as root
     /// outside of containers, or be a rootless user's `cnm-resolver`.
-    fn of(process: RunningProcess) -> Option<Self> {
+    fn of_process(process: RunningProcess) -> Option<Self> {
         let mut program = deleted_binary(&process)?;
         let kind = match program.file_name()?.to_str()? {
             dns::PROGRAM => DaemonKind::Resolver,
@@ -99,7 +100,7 @@ impl OldDaemon {
         let is_on_host = if runs_as_root {
             process.shares_namespace("user")
                 && process.shares_namespace("net")
-                && (process.shares_namespace("mnt") || main_process_of_service(&process).is_some())
+                && (process.shares_namespace("mnt") || service_with_main_process(&process).is_some())
         } else {
             kind == DaemonKind::Resolver
         };
@@ -132,7 +133,7 @@ impl OldDaemon {
                 Err(io::Error::other("the new DNS resolver has not taken over the old one's sockets"))
             };
         }
-        if let Some(unit) = main_process_of_service(process) {
+        if let Some(unit) = service_with_main_process(process) {
             return systemctl(&["restart", &unit]).map(drop);
         }
 
@@ -150,8 +151,9 @@ impl OldDaemon {
         let is_successor = |other: RunningProcess| {
             is_same_file(&other.path("exe"), program) && other.shares_namespace("net") && other.arguments() == arguments
         };
-        let is_restarted =
-            wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || running::list().is_ok_and(|mut all| all.any(is_successor)));
+        let is_restarted = wait_until(RESTART_TIMEOUT, POLL_INTERVAL, || {
+            running::list().is_ok_and(|mut processes| processes.any(is_successor))
+        });
         if is_restarted { Ok(()) } else { relaunch.start() }
     }
 }
@@ -162,11 +164,11 @@ fn deleted_binary(process: &RunningProcess) -> Option<PathBuf> {
 }
 
 /// Returns the name of the systemd service that has `process` as its main process.
-fn main_process_of_service(process: &RunningProcess) -> Option<String> {
+fn service_with_main_process(process: &RunningProcess) -> Option<String> {
     let unit = process.service()?;
     if !has_systemd() {
         return None;
     }
-    let main = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
-    (main.trim() == process.id().to_string()).then_some(unit)
+    let main_pid = systemctl(&["show", "--property=MainPID", "--value", &unit]).ok()?;
+    (main_pid.trim() == process.id().to_string()).then_some(unit)
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use system::file::is_same_file;
 
 /// The search path of root's shell for commands.
-pub(crate) const COMMANDS: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
+pub(crate) const COMMAND_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin";
 /// systemd's search path for units.
-pub(crate) const UNITS: &str = "/etc/systemd/system:/usr/local/lib/systemd/system:/usr/lib/systemd/system";
+pub(crate) const UNIT_PATH: &str = "/etc/systemd/system:/usr/local/lib/systemd/system:/usr/lib/systemd/system";
 /// podman's search path for network drivers.
-pub(crate) const DRIVERS: &str =
+pub(crate) const DRIVER_PATH: &str =
     "/usr/local/libexec/netavark:/usr/libexec/netavark:/usr/local/lib/netavark:/usr/lib/netavark";
 
 /// Returns the files with one of the `names` that `search_path` finds before it reaches `directory`. Ignores masked

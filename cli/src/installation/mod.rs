@@ -16,7 +16,7 @@ use networks::repair::mark_endpoints::REPLACED;
 use serde::{Deserialize, Serialize};
 use system::file;
 
-use backups::{backup_path, foreign_files};
+use backups::{backup_path, find_foreign_files};
 use transaction::{Content, Transaction, delete_staging, parent, remove_if_empty};
 
 /// The path of the [`Record`], the list of installed files, relative to the `share` directory.
@@ -25,7 +25,7 @@ const RECORD: &str = "cnm/installed.json";
 /// disappears.
 ///
 /// COMPAT(0.2.0): that release's `installed.json` lists it among the directories to delete.
-const NETWORK_FILES: &str = "/etc/cni/net.d";
+const NETWORK_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// A file, or a group of files, to install.
 pub(crate) enum Item<'a> {
@@ -152,7 +152,7 @@ impl Installation {
         // Skip the first file, `installed.json` itself.
         self.record.files.extend(files[1..].iter().map(|path| self.without_root(path)).collect::<Vec<_>>());
 
-        let foreign = foreign_files(&plugins)?;
+        let foreign = find_foreign_files(&plugins)?;
         Transaction::run(|transaction| {
             // Write the list of installed files first, so that `cnm uninstall` can clean up if this process is killed.
             self.stage_record(transaction)?;
@@ -203,12 +203,12 @@ impl Installation {
         // Runtimes may call a plugin at any time. So a plugin with a backup is not deleted first, but directly replaced
         // by the backup.
         let plugins = self.plugins();
-        let foreign = foreign_files(&plugins)?;
+        let foreign = find_foreign_files(&plugins)?;
         // Keep the `foreign` plugins: another installer has overwritten them.
-        let is_deleted = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
-        let deleted: Vec<&PathBuf> = plugins.iter().filter(is_deleted).collect();
+        let must_delete = |path: &&PathBuf| !foreign.contains(path) && backup_path(path).symlink_metadata().is_err();
+        let plugins_to_delete: Vec<&PathBuf> = plugins.iter().filter(must_delete).collect();
         let restored = self.restore_plugins()?;
-        deleted.into_iter().try_for_each(|path| remove_file(path))?;
+        plugins_to_delete.into_iter().try_for_each(|path| remove_file(path))?;
 
         let files: Vec<PathBuf> = self.record.files.iter().map(|path| self.locate(path)).collect();
         let directories: BTreeSet<&Path> =
@@ -218,11 +218,11 @@ impl Installation {
         }
 
         // Delete the `cnm` binary and `installed.json` last, so that `cnm uninstall` can be repeated after a failure.
-        let is_command = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
-        let (commands, others): (Vec<_>, Vec<_>) = files.iter().partition(is_command);
-        others.into_iter().try_for_each(|path| remove_file(path))?;
+        let is_cnm_binary = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
+        let (cnm_binaries, other_files): (Vec<_>, Vec<_>) = files.iter().partition(is_cnm_binary);
+        other_files.into_iter().try_for_each(|path| remove_file(path))?;
         self.remove_directories()?;
-        commands.into_iter().chain([&self.record_file]).try_for_each(|path| remove_file(path))?;
+        cnm_binaries.into_iter().chain([&self.record_file]).try_for_each(|path| remove_file(path))?;
         self.remove_directories().unwrap_or_else(warn);
         Ok(restored)
     }
@@ -230,7 +230,7 @@ impl Installation {
     /// Deletes the recorded directories that are empty.
     fn remove_directories(&self) -> Result<(), Error> {
         // Iterate in reverse order, so that each directory is deleted before its parent.
-        let directories = self.record.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_FILES));
+        let directories = self.record.directories.iter().rev().filter(|path| *path != Path::new(NETWORK_DIRECTORY));
         directories.map(|path| self.locate(path)).try_for_each(|path| remove_if_empty(&path))
     }
 }

@@ -42,8 +42,8 @@ pub(crate) fn start_enabled() -> String {
 /// # Errors
 /// If a directory's path has characters that are special in unit files.
 pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path) -> Result<String, Error> {
-    let bin_text = unit_text(bin_dir)?;
-    let plugin_text = unit_text(plugin_dir)?;
+    let bin_text = escape_directory(bin_dir)?;
+    let plugin_text = escape_directory(plugin_dir)?;
     let mut unit = String::new();
     for line in template.lines() {
         if let Some(command) = line.strip_prefix("ExecStart=") {
@@ -70,7 +70,7 @@ pub(crate) fn is_default_plugin_dir(directory: &Path) -> bool {
 }
 
 /// Escapes a directory's path for a unit file. Fails if the path has characters that cannot be used there.
-fn unit_text(directory: &Path) -> Result<String, Error> {
+fn escape_directory(directory: &Path) -> Result<String, Error> {
     let is_special = |character: char| character.is_control() || "\"'\\$:".contains(character);
     let text = directory.to_str().filter(|text| !text.contains(is_special)).ok_or_else(|| {
         Error::config(format!("systemd units cannot name the directory {}", directory.display()))

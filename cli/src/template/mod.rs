@@ -57,8 +57,8 @@ impl Format {
         let replacements = REPLACEMENTS.iter().filter_map(|(pattern, new)| Some((Regex::new(pattern).ok()?, *new)));
         let text = replacements.fold(text, |text, (pattern, new)| pattern.replace_all(&text, new).into_owned());
         let parse = |missing_key| {
-            let template = functions(Template::new("--format")).missing_key(missing_key);
-            template.parse(&text).map_err(|error| invalid(&error))
+            let template = add_functions(Template::new("--format")).missing_key(missing_key);
+            template.parse(&text).map_err(|error| format_error(&error))
         };
         Ok(Self { strict: parse(MissingKey::Error)?, lenient: parse(MissingKey::Invalid)?, is_table })
     }
@@ -83,7 +83,7 @@ impl Format {
         let mut object = object.clone();
         // Add the fields that Docker's Go struct has but its JSON lacks, such as `ID` for `Id`.
         fields::add(&mut object);
-        let mut data = gotmpl::to_value(&object).map_err(|error| invalid(&error))?;
+        let mut data = gotmpl::to_value(&object).map_err(|error| format_error(&error))?;
         if let GoValue::Map(fields) = &mut data
             && let Some(labels) = fields.get(LABEL).cloned()
         {
@@ -97,7 +97,7 @@ impl Format {
             }
             line => line,
         };
-        line.map_err(|error| invalid(&error))
+        line.map_err(|error| format_error(&error))
     }
 }
 
@@ -115,7 +115,7 @@ fn label_function(labels: GoValue) -> GoValue {
     }))
 }
 
-fn invalid(error: &TemplateError) -> Error {
+fn format_error(error: &TemplateError) -> Error {
     Error::config(format!("--format: {error}")).with_details("`{{json .}}` prints all fields that a template can use")
 }
 
@@ -137,16 +137,16 @@ fn heading(field: &str) -> String {
 }
 
 /// Adds the functions that Docker's templates have.
-fn functions(template: Template) -> Template {
-    let text = |change: fn(&str) -> String| {
+fn add_functions(template: Template) -> Template {
+    let string_function = |change: fn(&str) -> String| {
         move |arguments: &[GoValue]| Ok(GoValue::String(change(&argument(arguments, 0).to_string()).into()))
     };
     template
         .func("json", |arguments| Ok(GoValue::String(json(&argument(arguments, 0)).to_string().into())))
-        .func("upper", text(str::to_uppercase))
-        .func("lower", text(str::to_lowercase))
-        .func("title", text(title))
-        .func("timeRFC3339", text(time::rfc3339))
+        .func("upper", string_function(str::to_uppercase))
+        .func("lower", string_function(str::to_lowercase))
+        .func("title", string_function(title))
+        .func("timeRFC3339", string_function(time::rfc3339))
         .func("timeUnix", |arguments| {
             // The template also renders a table's heading row. There, the argument is a column title instead of a time,
             // so return it unchanged. Formatting with an empty layout only tests whether the argument is a time.

@@ -35,8 +35,9 @@ pub(super) fn rfc3339(time: &str) -> String {
 
 /// Converts the output of [`go_time`] to a Unix timestamp.
 pub(super) fn unix_seconds(time: &str) -> i64 {
-    let since = humantime::parse_rfc3339(&rfc3339(time)).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    since.and_then(|since| since.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
+    let since_epoch =
+        humantime::parse_rfc3339(&rfc3339(time)).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    since_epoch.and_then(|since_epoch| since_epoch.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
 }
 
 /// Formats a [`go_time`] like Go's `Time.Format`, whose `layout` shows how 2006-01-02 15:04:05 would look. Returns
@@ -48,14 +49,14 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let weekday = WEEKDAYS.get(usize::try_from(unix_seconds(time).div_euclid(86_400).rem_euclid(7)).ok()?)?;
     let two_digits = |number: usize| format!("{number:02}");
     let hour_of_12 = (hour + 11) % 12 + 1;
-    let noon = if hour < 12 { "AM" } else { "PM" };
+    let am_or_pm = if hour < 12 { "AM" } else { "PM" };
 
     let texts = [
         ("January", *month_name),
         ("Jan", &month_name[..3]),
         ("Monday", weekday),
         ("Mon", &weekday[..3]),
-        ("PM", noon),
+        ("PM", am_or_pm),
         ("MST", "UTC"),
         ("Z07:00", "Z"),
         ("Z0700", "Z"),
@@ -66,16 +67,16 @@ pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
         (".999", ""),
     ];
     // The first match wins, so a layout element must come before its own prefixes: `2006` before `2`.
-    let mut parts = Vec::from(texts.map(|(part, text)| (part, text.to_owned())));
-    parts.extend([("2006", format!("{year:04}")), ("15", two_digits(hour)), ("06", two_digits(year % 100))]);
-    parts.extend([("pm", noon.to_lowercase()), ("_2", format!("{day:2}"))]);
+    let mut replacements = Vec::from(texts.map(|(part, text)| (part, text.to_owned())));
+    replacements.extend([("2006", format!("{year:04}")), ("15", two_digits(hour)), ("06", two_digits(year % 100))]);
+    replacements.extend([("pm", am_or_pm.to_lowercase()), ("_2", format!("{day:2}"))]);
     for (padded, number) in [("01", month), ("02", day), ("03", hour_of_12), ("04", minute), ("05", second)] {
-        parts.extend([(padded, two_digits(number)), (&padded[1..], number.to_string())]);
+        replacements.extend([(padded, two_digits(number)), (&padded[1..], number.to_string())]);
     }
 
     let mut printed = String::new();
     while let Some(letter) = layout.chars().next() {
-        let (part, text) = match parts.iter().find(|(part, _)| layout.starts_with(part)) {
+        let (part, text) = match replacements.iter().find(|(part, _)| layout.starts_with(part)) {
             Some((part, text)) => (*part, text.as_str()),
             None => (&layout[..letter.len_utf8()], &layout[..letter.len_utf8()]),
         };
