@@ -85,12 +85,18 @@ pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<Str
 
 /// The last failure of a step that is tried again and again.
 #[derive(Default)]
-pub struct LastFailure(pub Option<String>);
+pub struct LastFailure(Option<String>);
 
 impl LastFailure {
+    /// Returns the error message of the last attempt. `None` unless that attempt has failed.
+    #[must_use]
+    pub fn message(&self) -> Option<&str> {
+        self.0.as_deref()
+    }
+
     /// Logs the error in `result`, unless the previous attempt had the same error. Returns the value if `result` is
     /// `Ok`.
-    pub fn report<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
+    pub fn ok_or_log<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
         let message = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(new) = &message
             && message != self.0

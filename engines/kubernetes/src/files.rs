@@ -10,38 +10,39 @@ use serde_json::Value;
 use system::file::{Access, Durability};
 
 /// The configuration of `overlay-agent`.
-pub const AGENT: &str = "/run/pod/overlay-agent.toml";
+pub const AGENT_CONFIG: &str = "/run/pod/overlay-agent.toml";
 /// The next configuration of `overlay-agent`, while it is checked.
-pub const UNCHECKED_AGENT: &str = "/run/pod/unchecked.toml";
+pub const UNCHECKED_AGENT_CONFIG: &str = "/run/pod/unchecked.toml";
 /// A copy of the last valid cluster key, from which the Kubernetes Secret is restored if it becomes empty.
 pub const KEY: &str = "/run/pod/key";
 /// The desired CNI configuration, if the pod network uses `overlay-agent` (the mode `overlay`). The process
-/// `cnm-kubernetes agent` writes it, and a more privileged process copies it to `INSTALLED`.
-pub const NETWORK: &str = "/run/pod/network.json";
+/// `cnm-kubernetes agent` writes it, and a more privileged process copies it to `INSTALLED_CONFLIST`.
+pub const DESIRED_CONFLIST: &str = "/run/pod/network.json";
 /// The reason why the node is not ready. The file is empty while the node is ready.
 const STATE: &str = "/run/pod/state";
 /// The pod network's CNI configuration. kubelet reports the node as ready when this file exists.
-pub const INSTALLED: &str = "/etc/cni/net.d/10-cnm.conflist";
+pub const INSTALLED_CONFLIST: &str = "/etc/cni/net.d/10-cnm.conflist";
 /// The liveness probe fails if the daemon has not touched its state file for this time. The limit exceeds 30 seconds,
 /// because a healthy daemon may wait that long for a lock.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 
 /// Reads the node's CNI configuration. `None` if the file is missing or broken.
-pub fn installed() -> Option<Value> {
-    serde_json::from_str(&read(INSTALLED)?).ok()
+pub fn read_installed_conflist() -> Option<Value> {
+    serde_json::from_str(&read(INSTALLED_CONFLIST)?).ok()
 }
 
-/// Updates the state file for kubelet's probes. Its content is `failure`, the reason why the node is not ready. Its
-/// modification time shows that the daemon is alive.
-pub fn report(failure: Option<&str>) -> anyhow::Result<()> {
-    write(STATE, failure.unwrap_or_default(), Access::Private)?;
+/// Updates the state file for kubelet's probes. Its content is `unready_reason`, the reason why the node is not ready.
+/// Its modification time shows that the daemon is alive.
+pub fn report_readiness(unready_reason: Option<&str>) -> anyhow::Result<()> {
+    write(STATE, unready_reason.unwrap_or_default(), Access::Private)?;
     File::open(STATE).and_then(|file| file.set_modified(SystemTime::now())).with_context(|| format!("touch {STATE}"))
 }
 
 /// The readiness probe. It fails with the reason why the node is not ready, which kubelet shows as a Kubernetes Event.
 pub fn check_ready() -> anyhow::Result<()> {
-    let failure = read(STATE).context("the daemon has not started yet; if this lasts, see the log of cnm's pod")?;
-    ensure!(failure.is_empty(), failure);
+    let unready_reason =
+        read(STATE).context("the daemon has not started yet; if this lasts, see the log of cnm's pod")?;
+    ensure!(unready_reason.is_empty(), unready_reason);
     Ok(())
 }
 

@@ -9,8 +9,8 @@ use std::path::Path;
 use serde_json::Value;
 use system::file::{self, Access};
 
-use crate::files::{self, INSTALLED};
-use crate::overlay::settings_of;
+use crate::files::{self, INSTALLED_CONFLIST};
+use crate::overlay::parse_overlay_settings;
 
 /// The directory of an empty file (the stamp) that keeps pods from getting addresses of outdated `podCIDRs`.
 ///
@@ -28,7 +28,7 @@ const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "m
 /// Gives the node's CNI configuration the `wanted` values, and keeps what others have added. Does not write the file if
 /// it already has these values.
 pub fn install(mut wanted: Value) -> anyhow::Result<()> {
-    let installed = files::installed().unwrap_or_default();
+    let installed = files::read_installed_conflist().unwrap_or_default();
     let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
@@ -37,7 +37,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
     //   changed podCIDR.
-    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && settings_of(&wanted).is_none() {
+    if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
         let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
         files::write(&stamp, "", Access::Public)?;
@@ -49,7 +49,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     if merged == installed {
         return Ok(());
     }
-    files::write(INSTALLED, &format!("{merged:#}\n"), Access::Public)
+    files::write(INSTALLED_CONFLIST, &format!("{merged:#}\n"), Access::Public)
 }
 
 /// Deletes the node's CNI configuration and the stamp.
@@ -57,7 +57,7 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
 /// Multus may keep a copy of the configuration. That copy assigns no addresses either, because `host-local` fails
 /// without the stamp.
 pub fn remove() -> anyhow::Result<()> {
-    files::remove(INSTALLED)?;
+    files::remove(INSTALLED_CONFLIST)?;
     // No file has an empty name, so this deletes all stamps.
     remove_stamps_except("")
 }

@@ -86,7 +86,7 @@ impl TestNode {
     }
 
     fn network_file(&self) -> Option<String> {
-        self.host.enter(|| fs::read_to_string(files::INSTALLED).ok())
+        self.host.enter(|| fs::read_to_string(files::INSTALLED_CONFLIST).ok())
     }
 }
 
@@ -168,7 +168,7 @@ fn the_network_file_returns_until_the_node_is_deleted() {
     node.run_round();
     let original = node.network_file();
 
-    node.host.write_file(files::INSTALLED, "{");
+    node.host.write_file(files::INSTALLED_CONFLIST, "{");
     assert_eq!(node.run_round(), []);
     assert_eq!(node.network_file(), original);
 
@@ -198,7 +198,7 @@ fn additions_of_others_stay_in_the_file_when_cnms_values_change() {
     let mut edited = node.network();
     edited["plugins"].as_array_mut().unwrap().push(json!({"type": "mesh", "port": 4143}));
     edited["plugins"][1]["snat"] = true.into();
-    node.host.write_file(files::INSTALLED, edited.to_string());
+    node.host.write_file(files::INSTALLED_CONFLIST, edited.to_string());
     node.run_round();
     assert_eq!(node.network_file(), Some(edited.to_string()), "the file is not even reformatted");
 
@@ -207,7 +207,7 @@ fn additions_of_others_stay_in_the_file_when_cnms_values_change() {
     outdated["cniVersions"] = json!(["1.0.0", "1.1.0"]);
     outdated.as_object_mut().unwrap().remove("disableGC").unwrap();
     outdated["plugins"].as_array_mut().unwrap().remove(2);
-    node.host.write_file(files::INSTALLED, outdated.to_string());
+    node.host.write_file(files::INSTALLED_CONFLIST, outdated.to_string());
     node.run_round();
     assert_eq!(node.network(), edited);
 
@@ -296,7 +296,8 @@ fn a_pod_cidr_inside_a_wider_lan_is_refused_unless_the_node_has_used_it() {
     node.host.run("ip address add 10.244.200.9/16 dev eth0");
     assert_unready(&node.run_round(), "overlaps");
 
-    node.host.write_file(files::INSTALLED, pod_routes::configuration(&node.object.pod_cidrs, 1450).to_string());
+    node.host
+        .write_file(files::INSTALLED_CONFLIST, pod_routes::configuration(&node.object.pod_cidrs, 1450).to_string());
     node.run_round();
     let problems = node.run_round();
     assert!(problems.len() == 1 && problems[0].is_warning() && problems[0].msg.contains("overlaps"), "{problems:?}");

@@ -12,7 +12,7 @@ use crate::settings::Settings;
 
 /// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
 #[must_use]
-pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
+pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> {
     let plugin = &configuration["plugins"][0];
     if plugin["type"] != "vxlan-overlay" {
         return None;
@@ -25,11 +25,12 @@ pub fn settings_of(configuration: &Value) -> Option<OverlaySettings> {
 /// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
 /// `settings` override them.
 ///
-/// Returns `None` if the manifest sets no `MODE` and any node has a mode other than `overlay`.
+/// `None` means that the new node must not use the overlay: the manifest sets no `MODE`, and some node has a mode other
+/// than `overlay`.
 ///
 /// # Errors
 /// If no node has advertised the overlay's settings in its annotations yet, and the manifest sets no `POD_SUBNETS`.
-pub fn of_cluster(settings: &Settings, nodes: &Nodes) -> anyhow::Result<Option<OverlaySettings>> {
+pub fn settings_from_nodes(settings: &Settings, nodes: &Nodes) -> anyhow::Result<Option<OverlaySettings>> {
     let mut advertised = nodes.values().filter_map(|node| node.advertisement.as_ref());
     if settings.mode.is_none() && advertised.clone().any(|advertisement| advertisement.mode != Mode::Overlay) {
         return Ok(None);
@@ -54,8 +55,8 @@ mod tests {
     #[test]
     fn an_upgraded_node_keeps_its_settings() {
         let installed = network::configuration("node1", &overlay(), &["10.42.1.0/24".parse().unwrap()]).unwrap();
-        assert_eq!(parse(&[]).unwrap().overlay(settings_of(&installed)), Some(overlay()));
-        assert_eq!(settings_of(&pod_routes::configuration(&overlay().subnets, 1450)), None);
+        assert_eq!(parse(&[]).unwrap().overlay(parse_overlay_settings(&installed)), Some(overlay()));
+        assert_eq!(parse_overlay_settings(&pod_routes::configuration(&overlay().subnets, 1450)), None);
     }
 
     #[test]
@@ -66,7 +67,7 @@ mod tests {
                 let advertisement = Some(Advertisement { mode: *mode, overlay, ..Advertisement::default() });
                 (mode.to_string(), Node { advertisement, ..Node::default() })
             };
-            of_cluster(&parse(&[]).unwrap(), &modes.iter().map(node).collect()).ok()
+            settings_from_nodes(&parse(&[]).unwrap(), &modes.iter().map(node).collect()).ok()
         };
         assert_eq!(of(&[]), None);
         assert_eq!(of(&[Mode::Overlay]), Some(Some(overlay())));

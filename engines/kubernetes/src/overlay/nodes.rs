@@ -11,7 +11,7 @@ use serde_json::json;
 
 /// How many seeds (agents to contact first) are taken from each of two places in the sorted node list: from its start,
 /// and directly after this node.
-const SEEDS: usize = 3;
+const SEEDS_PER_GROUP: usize = 3;
 
 /// Returns the content of `overlay-agent.toml` for the node `name`. The node's address is on the first line, which the
 /// caller compares to detect an address change.
@@ -30,16 +30,21 @@ pub fn agent_configuration(nodes: &Nodes, name: &str, key: &str, metrics: Socket
     Ok(format!("address = \"{address}\"\nname = {name}\nseeds = {seeds}\nkey = {key}\nmetrics = \"{metrics}\"\n"))
 }
 
-/// Returns the addresses of the agents that the node `name` contacts first. `own` is that node's address.
+/// Returns the addresses of the agents that the node `name` contacts first. `node_address` is that node's address.
 ///
 /// Every node contacts the first nodes of the list, so a new node is known at once. Every node also contacts its
 /// successors in the list, which keeps the cluster together while the first nodes are down.
-fn seeds(nodes: &Nodes, name: &str, own: IpAddr) -> Vec<IpAddr> {
-    let address_of = |node: &Node| node.addresses.iter().copied().find(|address| address.is_ipv4() == own.is_ipv4());
-    let all = nodes.values().filter_map(address_of);
-    let later = nodes.iter().filter(|(other, _)| other.as_str() > name).filter_map(|(_, node)| address_of(node));
+fn seeds(nodes: &Nodes, name: &str, node_address: IpAddr) -> Vec<IpAddr> {
+    let address_of =
+        |node: &Node| node.addresses.iter().copied().find(|address| address.is_ipv4() == node_address.is_ipv4());
+    let all_addresses = nodes.values().filter_map(address_of);
+    let successors = nodes.iter().filter(|(other, _)| other.as_str() > name).filter_map(|(_, node)| address_of(node));
 
-    let mut seeds: Vec<IpAddr> = all.take(SEEDS).chain(later.take(SEEDS)).filter(|seed| *seed != own).collect();
+    let mut seeds: Vec<IpAddr> = all_addresses
+        .take(SEEDS_PER_GROUP)
+        .chain(successors.take(SEEDS_PER_GROUP))
+        .filter(|seed| *seed != node_address)
+        .collect();
     seeds.sort_unstable();
     seeds.dedup();
     seeds

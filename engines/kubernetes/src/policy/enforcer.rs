@@ -80,7 +80,7 @@ pub struct Enforcer {
     translator: Translator,
     table: PolicyTable,
     /// The object kinds (policies, pods, namespaces) for which the API has delivered a complete list.
-    listed: BTreeSet<Kind>,
+    listed_kinds: BTreeSet<Kind>,
     watch_errors: BTreeMap<Kind, String>,
     /// The error of the last [`Enforcer::synchronize`].
     error: Option<String>,
@@ -92,7 +92,7 @@ pub struct Enforcer {
     /// pods that this process never saw.
     ///
     /// With this snapshot, the conntrack table need not be searched for each new pod.
-    used_earlier: Option<BTreeSet<IpAddr>>,
+    initial_conntrack_addresses: Option<BTreeSet<IpAddr>>,
     /// A pod that another project's CNI plugin has connected, as an example for the error message.
     pod_with_foreign_plugin: Option<ObjectName>,
 }
@@ -106,12 +106,12 @@ impl Enforcer {
             translator: Translator::default(),
             // The rules recognise the pods' interfaces by the network's link group.
             table: PolicyTable::open(network_group(NETWORK))?,
-            listed: BTreeSet::new(),
+            listed_kinds: BTreeSet::new(),
             watch_errors: BTreeMap::new(),
             error: None,
             needs_scan: true,
             next_inspection: Instant::now(),
-            used_earlier: None,
+            initial_conntrack_addresses: None,
             pod_with_foreign_plugin: None,
         })
     }
@@ -127,14 +127,14 @@ impl Enforcer {
     /// Records an API event without changing the kernel. Pass all events that have already arrived, and then call
     /// [`Enforcer::synchronize`] once.
     pub fn handle(&mut self, kind: Kind, event: ObjectEvent) {
-        self.needs_scan |= kind == Kind::Policy || !self.listed.contains(&kind);
+        self.needs_scan |= kind == Kind::Policy || !self.listed_kinds.contains(&kind);
         self.watch_errors.remove(&kind);
         match event {
             ObjectEvent::Changed(object) => self.cluster.set(kind, &ObjectName::of(&object), Some(&object)),
             ObjectEvent::Deleted(name) => self.cluster.set(kind, &name, None),
             ObjectEvent::Listed(names) => {
                 self.cluster.retain(kind, &names);
-                self.listed.insert(kind);
+                self.listed_kinds.insert(kind);
             }
             ObjectEvent::Failed(error) => {
                 self.watch_errors.insert(kind, error);
@@ -165,7 +165,7 @@ impl Enforcer {
         }
         match self.enforcement {
             // Change no rule until the API has listed all policies.
-            Enforcement::On if self.listed.contains(&Kind::Policy) => {}
+            Enforcement::On if self.listed_kinds.contains(&Kind::Policy) => {}
             Enforcement::Off | Enforcement::Unsupported if self.needs_scan => return policies::remove(),
             _ => return Ok(()),
         }
@@ -188,28 +188,28 @@ impl Enforcer {
     fn forget_pods(&mut self) {
         for kind in [Kind::Pod, Kind::Namespace] {
             self.cluster.retain(kind, &BTreeSet::new());
-            self.listed.remove(&kind);
+            self.listed_kinds.remove(&kind);
             self.watch_errors.remove(&kind);
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
         // Let the translator, which derives the rules from `cluster`, drop its state for the pods, too.
         self.translator.update(&mut self.cluster);
-        self.used_earlier = None;
+        self.initial_conntrack_addresses = None;
         self.pod_with_foreign_plugin = None;
     }
 
     fn has_all_objects(&self) -> bool {
         let needed: &[_] =
             if self.needs_pods() { &[Kind::Policy, Kind::Pod, Kind::Namespace] } else { &[Kind::Policy] };
-        needed.iter().all(|kind| self.listed.contains(kind))
+        needed.iter().all(|kind| self.listed_kinds.contains(kind))
     }
 
     fn write_rules(&mut self) -> anyhow::Result<()> {
         if self.needs_scan {
-            let found = sandboxes::find(&self.cluster).context("find the pods of this node")?;
-            self.cluster.set_sandboxes(found.by_link);
-            self.pod_with_foreign_plugin = found.with_foreign_plugin;
+            let scan = sandboxes::find(&self.cluster).context("find the pods of this node")?;
+            self.cluster.set_sandboxes(scan.by_link);
+            self.pod_with_foreign_plugin = scan.with_foreign_plugin;
         }
         // If a new pod has a deleted pod's address, delete the old conntrack entries at once, or the new pod would
         // inherit the connections. Otherwise leave them to the periodic `inspect`: deleting scans all of conntrack.
@@ -288,11 +288,11 @@ impl Enforcer {
     /// Deletes the conntrack entries that an earlier pod with these addresses has left, even if that pod was deleted
     /// before this process started.
     fn delete_inherited_connections(&mut self, addresses: &[IpAddr]) -> anyhow::Result<()> {
-        let used_earlier = match &mut self.used_earlier {
+        let initial_conntrack_addresses = match &mut self.initial_conntrack_addresses {
             Some(addresses) => addresses,
-            None => self.used_earlier.insert(Conntrack::open()?.addresses()?),
+            None => self.initial_conntrack_addresses.insert(Conntrack::open()?.addresses()?),
         };
-        self.cluster.released.extend(addresses.iter().filter(|address| used_earlier.remove(address)));
+        self.cluster.released.extend(addresses.iter().filter(|address| initial_conntrack_addresses.remove(address)));
         if addresses.iter().any(|address| self.cluster.released.contains(address)) {
             self.delete_old_connections()?;
         }

@@ -33,11 +33,12 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             addresses_by_link.entry(route.link).or_default().push(route.dst.addr());
         }
     }
+    // The index 0 selects all links, not the ports of one bridge.
     let links = Linux::open(None)?.links(Netns::Host, 0)?;
 
     // The plugin writes the file that names an interface's pod (its record) before it creates the interface. So read
     // the records after listing the links: then no new link is seen without its record.
-    let mut found = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
+    let mut sandboxes = Sandboxes { by_link: read_records()?, with_foreign_plugin: None };
     for link in links.into_iter().filter(|link| link.name.starts_with("veth")) {
         // Also keep the addresses that are already known. If another program has deleted a pod's route, the address
         // would otherwise count as released, and the pod's conntrack entries would be deleted.
@@ -45,7 +46,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         addresses.extend(cluster.sandbox(&link.name).into_iter().flat_map(|known| &known.addresses));
         addresses.sort_unstable();
         addresses.dedup();
-        if let Some(sandbox) = found.by_link.get_mut(&link.name) {
+        if let Some(sandbox) = sandboxes.by_link.get_mut(&link.name) {
             sandbox.addresses = addresses;
             continue;
         }
@@ -57,17 +58,17 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
         let Some(pod) = in_api.or(cluster.sandbox(&link.name).map(|sandbox| &sandbox.pod)) else { continue };
         // cnm's plugin puts each veth into the first of these link groups, and moves it to the second during DEL.
         if ![network_group(NETWORK), model::leaving_group(NETWORK)].contains(&link.group) {
-            found.with_foreign_plugin = Some(pod.name.clone());
+            sandboxes.with_foreign_plugin = Some(pod.name.clone());
         }
-        found.by_link.insert(link.name, Sandbox { pod: pod.clone(), addresses });
+        sandboxes.by_link.insert(link.name, Sandbox { pod: pod.clone(), addresses });
     }
 
-    for (link, sandbox) in &found.by_link {
+    for (link, sandbox) in &sandboxes.by_link {
         if sandbox.addresses.is_empty() && !cluster.has_pod(&sandbox.pod) {
             delete_abandoned_record(link)?;
         }
     }
-    Ok(found)
+    Ok(sandboxes)
 }
 
 /// Deletes the file that names the pod behind `link`, after that pod has ended without a DEL of cnm's plugin. A recent

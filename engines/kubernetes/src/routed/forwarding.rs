@@ -13,7 +13,7 @@ use serde_json::Value;
 use system::process::{self, Call};
 use system::programs;
 
-use super::ping::{SMALLEST, ping_all};
+use super::ping::{NO_PADDING, ping_all};
 
 /// How many pods must ping without a reply before `cnm trace` examines the node's firewall.
 const SAMPLE_SIZE: usize = 4;
@@ -73,7 +73,7 @@ impl Forwarding {
 fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
     let Ok(sandbox) = Sandbox::open(&pod.netns) else { return false };
     // The 0 is the identifier of the ICMP echo request.
-    let replies = sandbox.run(|| ping_all(pod.address, once(destination), 0, SMALLEST));
+    let replies = sandbox.run(|| ping_all(pod.address, once(destination), 0, NO_PADDING));
     matches!(replies, Ok(Ok(replied)) if !replied.is_empty())
 }
 

@@ -12,7 +12,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 const TIMEOUT: Duration = Duration::from_millis(700);
 const BUFFER_BYTES: usize = 4 << 20;
 /// The `size` of a ping without padding.
-pub(super) const SMALLEST: u32 = 0;
+pub(super) const NO_PADDING: u32 = 0;
 
 /// Sends one echo request from `source` to each destination, and returns the destinations that reply.
 /// Each request is padded to `size` bytes, including its IP header.

@@ -10,7 +10,7 @@ use pod_routes::{Advertisement, Mode};
 use problem::{Problem, Severity};
 use serde_json::Value;
 
-use crate::files::{self, INSTALLED};
+use crate::files::{self, INSTALLED_CONFLIST};
 
 /// Where the manifest mounts the node's plugins.
 const DIRECTORY: &str = "/opt/cni/bin";
@@ -20,11 +20,13 @@ const DIRECTORY: &str = "/opt/cni/bin";
 pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> Vec<Problem> {
     let mut runtime = Runtime::from_environment();
     runtime.path = DIRECTORY.into();
-    let own_types = plugin_types(configuration);
+    let generated_types = plugin_types(configuration);
     let mut problems = Vec::new();
 
     // The configuration's first plugin, `driver`, is `ptp`.
-    if let Some(driver) = own_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name)) {
+    if let Some(driver) =
+        generated_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name))
+    {
         let severity = if advertisement.mode == Mode::Wireguard { Severity::Critical } else { Severity::Warning };
         let msg = format!(
             "another program has replaced the plugin {driver} on this node; after a boot, the replacement lets \
@@ -34,10 +36,12 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     }
 
     // A plugin that is missing in /opt/cni/bin is only a warning, because the runtime may search further directories.
-    for name in plugin_types(&files::installed().unwrap_or_default()) {
-        if !own_types.contains(&name) && !runtime.has_plugin(name) {
-            let msg =
-                format!("{INSTALLED} names the plugin {name}, whose binary was not found; new pods may not start");
+    for name in plugin_types(&files::read_installed_conflist().unwrap_or_default()) {
+        if !generated_types.contains(&name) && !runtime.has_plugin(name) {
+            let msg = format!(
+                "{INSTALLED_CONFLIST} names the plugin {name}, whose binary was not found; new pods \
+                 may not start"
+            );
             problems.push(Problem::warning(
                 msg,
                 "if you have uninstalled the program that added the plugin, delete that file; cnm writes it anew",

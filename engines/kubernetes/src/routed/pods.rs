@@ -25,7 +25,7 @@ pub(crate) struct Pods {
     /// The attachments whose sandbox was gone at the last call of `visit`.
     ///
     /// The runtime gets until the next `visit` to call DEL for them. Then `visit` frees their addresses itself.
-    unused: Vec<Attachment>,
+    without_sandbox: Vec<Attachment>,
     /// The addresses of the pods that were running at the last call of `visit`.
     pub(crate) running: Vec<PodAddress>,
 }
@@ -36,16 +36,16 @@ impl Pods {
     pub(crate) fn visit(&mut self, pod_cidrs: &[IpNet], mtu: u32) -> anyhow::Result<Vec<Problem>> {
         let runtime = Runtime::from_environment();
         let locator = Locator::default();
-        let previously_unused = std::mem::take(&mut self.unused);
+        let previously_without_sandbox = std::mem::take(&mut self.without_sandbox);
         self.running.clear();
         let mut problems = Vec::new();
         let mut outside_pod_cidr = Vec::new();
-        let mut hidden = Vec::new();
+        let mut with_invisible_netns = Vec::new();
 
         for attachment in runtime.cache.read_network(NETWORK)?.attachments {
             let endpoint = locator.locate(&attachment);
             let pod = describe(&attachment);
-            if !endpoint.is_in_use && previously_unused.contains(&attachment) {
+            if !endpoint.is_in_use && previously_without_sandbox.contains(&attachment) {
                 // `resolve` corrects or clears an outdated namespace path, so that DEL cannot affect another pod.
                 match detach(&runtime, &locator.resolve(&attachment)) {
                     Ok(()) => log::info(format!("freed the addresses of {pod}, whose sandbox is gone")),
@@ -55,7 +55,7 @@ impl Pods {
                     }
                 }
             } else if !endpoint.is_in_use {
-                self.unused.push(attachment);
+                self.without_sandbox.push(attachment);
             } else if attachment.ips().any(|ip| !pod_cidrs.iter().any(|subnet| subnet.contains(&ip))) {
                 outside_pod_cidr.push(pod);
             } else if endpoint.link_state != LinkState::Marked {
@@ -65,7 +65,7 @@ impl Pods {
                 // The pod is still in use, but its network namespace is not visible from cnm's container. That
                 // container also runs `cnm repair --watch`, which needs the namespace to restore deleted host port
                 // rules.
-                hidden.push(format!("{pod} in {}", attachment.netns));
+                with_invisible_netns.push(format!("{pod} in {}", attachment.netns));
             } else if endpoint.is_renamed(&attachment.ifname) {
                 // The pod has renamed its interface, as KubeVirt does. Such a pod manages the interface itself, so
                 // leave the MTU alone.
@@ -88,10 +88,10 @@ impl Pods {
                 "delete these pods, so that their replacements get addresses of the current podCIDR",
             ));
         }
-        if !hidden.is_empty() {
+        if !with_invisible_netns.is_empty() {
             let msg = format!(
                 "deleted hostPort rules are not restored for pods whose network namespace cnm cannot see: {}",
-                hidden.join(", ")
+                with_invisible_netns.join(", ")
             );
             problems.push(Problem::warning(
                 msg,

@@ -15,7 +15,7 @@ use pod_routes::NETWORK;
 use problem::Problem;
 use serde_json::Value;
 
-use crate::files::INSTALLED;
+use crate::files::INSTALLED_CONFLIST;
 use crate::network_file::merge;
 
 const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
@@ -23,7 +23,7 @@ const COPY_ADVICE: &str = "restart the pod that writes that file on this node, s
 /// Checks the file that sorts before cnm's, if there is one. Returns a problem if that file gives new pods another
 /// network, or contains an outdated copy of cnm's `configuration`.
 pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> {
-    let own_file = Path::new(INSTALLED);
+    let own_file = Path::new(INSTALLED_CONFLIST);
     let Some(file) = first_file(&own_file.with_file_name(""))?.filter(|file| file != own_file) else { return Ok(None) };
     let content: Value = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
 
@@ -31,7 +31,12 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     // none, search the file for cnm's network name or file name: Multus may refer to either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
-    if !have_pods_got_cnm(&file, content["name"].as_str().unwrap_or_default())?.unwrap_or(mentions_cnm) {
+    let delegates_to_cnm = match examine_recent_pods(&file, content["name"].as_str().unwrap_or_default())? {
+        RecentPods::SomeUseCnm => true,
+        RecentPods::AllUseOtherNetwork => false,
+        RecentPods::NoneRunning => mentions_cnm,
+    };
+    if !delegates_to_cnm {
         let msg = format!("new pods get the network of {}, because that file sorts first", file.display());
         return Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")));
     }
@@ -52,11 +57,17 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
 }
 
-/// Checks the running pods that started after the last change of `file`. Returns whether any of them has an interface
-/// in cnm's network, or `None` if there are no such pods.
+/// Which network the pods have that started after the last change of a CNI configuration file.
+enum RecentPods {
+    SomeUseCnm,
+    AllUseOtherNetwork,
+    NoneRunning,
+}
+
+/// Checks whether the running pods that started after the last change of `file` have an interface in cnm's network.
 ///
 /// `network` is the network name in `file`.
-fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>> {
+fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods> {
     let cache = Runtime::from_environment().cache;
     let changed_at = fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
     let mut host = Linux::open(None)?;
@@ -64,7 +75,7 @@ fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>>
     // A pod is in cnm's network if the host has a veth with the name that cnm derives for that pod. Another project's
     // `ptp` binary names the veth differently, so also look for the pod in the network's cached CNI results.
     let delegated = cache.read_network(NETWORK).unwrap_or_default().attachments;
-    let mut answer = None;
+    let mut recent_pods = RecentPods::NoneRunning;
     for pod in cache.read_network(network).unwrap_or_default().attachments {
         if cache.saved_at(&pod) < changed_at || !Path::new(&pod.netns).exists() {
             continue;
@@ -73,11 +84,11 @@ fn have_pods_got_cnm(file: &Path, network: &str) -> anyhow::Result<Option<bool>>
         if host.link(Netns::Host, &LinkName::Name(veth))?.is_some()
             || delegated.iter().any(|other| other.container_id == pod.container_id)
         {
-            return Ok(Some(true));
+            return Ok(RecentPods::SomeUseCnm);
         }
-        answer = Some(false);
+        recent_pods = RecentPods::AllUseOtherNetwork;
     }
-    Ok(answer)
+    Ok(recent_pods)
 }
 
 /// Finds a copy of cnm's configuration anywhere in another configuration.

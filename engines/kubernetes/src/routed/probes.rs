@@ -18,14 +18,14 @@ use pod_routes::{Nodes, Path, Wiring};
 use problem::{Problem, Severity};
 use system::message::and_more;
 
-use super::ping::{SMALLEST, ping_all};
+use super::ping::{NO_PADDING, ping_all};
 
 /// How many nodes are pinged in each reconciliation round. Successive rounds cycle through all nodes.
 const SAMPLE_SIZE: usize = 16;
 /// How many addresses that have not replied are pinged again in each round.
 const MAX_REPEATED_TARGETS: usize = 64;
 /// After this number of rounds without a reply, a node counts as unreachable.
-const MISSES: u8 = 4;
+const UNREACHABLE_AFTER_MISSES: u8 = 4;
 
 /// The gateway address of another node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ pub(crate) struct Probes {
     /// For each target that has missed its last ping, the number of rounds without a reply.
     misses: BTreeMap<ProbeTarget, u8>,
     /// The addresses that have just answered a small ping, but not a ping of the pods' full MTU.
-    only_small: BTreeSet<IpAddr>,
+    replied_only_to_small: BTreeSet<IpAddr>,
     /// For each address family, the address of one other node that has answered the latest pings.
     pub(crate) reachable: Vec<IpAddr>,
     /// The ICMP identifier of the current round.
@@ -72,19 +72,19 @@ impl Probes {
         let gateways = BTreeSet::from_iter(sample.iter().chain(self.misses.keys()).map(|target| target.gateway));
 
         self.round = self.round.wrapping_add(1);
-        self.only_small.clear();
+        self.replied_only_to_small.clear();
         self.reachable.clear();
         let mut replied = BTreeSet::new();
         for source in wiring.pod_cidrs.iter().copied().filter_map(first_address) {
             let destinations = gateways.iter().copied().filter(|gateway| gateway.is_ipv4() == source.is_ipv4());
-            let large = ping_all(source, destinations.clone(), self.round, wiring.mtu)?;
+            let replied_to_large = ping_all(source, destinations.clone(), self.round, wiring.mtu)?;
             // Send small pings to the gateways that have not replied, to tell an MTU problem from an unreachable node.
-            let silent = destinations.filter(|gateway| !large.contains(gateway));
-            self.only_small.extend(ping_all(source, silent, self.round, SMALLEST)?);
-            self.reachable.extend(large.first());
-            replied.extend(large);
+            let silent = destinations.filter(|gateway| !replied_to_large.contains(gateway));
+            self.replied_only_to_small.extend(ping_all(source, silent, self.round, NO_PADDING)?);
+            self.reachable.extend(replied_to_large.first());
+            replied.extend(replied_to_large);
         }
-        Ok(self.judge(&sample, &replied, wiring.advertisement.tunnel_port()))
+        Ok(self.evaluate_replies(&sample, &replied, wiring.advertisement.tunnel_port()))
     }
 
     /// Returns the number of nodes that count as unreachable.
@@ -93,7 +93,7 @@ impl Probes {
     }
 
     fn unreachable_targets(&self) -> impl Iterator<Item = &ProbeTarget> {
-        self.misses.iter().filter(|(_, misses)| **misses >= MISSES).map(|(target, _)| target)
+        self.misses.iter().filter(|(_, misses)| **misses >= UNREACHABLE_AFTER_MISSES).map(|(target, _)| target)
     }
 
     /// Returns the addresses to ping on the next `SAMPLE_SIZE` nodes. Nodes are taken round-robin, sorted by name.
@@ -112,7 +112,12 @@ impl Probes {
     }
 
     /// Records the replies of a round, and reports the unreachable nodes for each transport and address family.
-    fn judge(&mut self, sample: &[ProbeTarget], replied: &BTreeSet<IpAddr>, tunnel_port: u16) -> Vec<Problem> {
+    fn evaluate_replies(
+        &mut self,
+        sample: &[ProbeTarget],
+        replied: &BTreeSet<IpAddr>,
+        tunnel_port: u16,
+    ) -> Vec<Problem> {
         self.count_misses(sample, replied);
 
         let mut problems = Vec::new();
@@ -123,10 +128,10 @@ impl Probes {
                 let mut unreachable = self.unreachable_targets().filter(is_in_group);
                 if let Some(first) = unreachable.next() {
                     let severity = severity(&Vec::from_iter(sample.iter().filter(is_in_group)), replied);
-                    if self.only_small.contains(&first.gateway) {
+                    if self.replied_only_to_small.contains(&first.gateway) {
                         problems.push(describe_small_mtu(first, severity));
                     } else {
-                        problems.push(describe(first, unreachable.count(), tunnel_port, severity));
+                        problems.push(describe_unreachable(first, unreachable.count(), tunnel_port, severity));
                     }
                 }
             }
@@ -191,7 +196,7 @@ fn describe_small_mtu(target: &ProbeTarget, severity: Severity) -> Problem {
     Problem::new(severity, msg, "lower cnm's setting `MTU`, or raise the MTU of the network between the nodes")
 }
 
-fn describe(target: &ProbeTarget, further_nodes: usize, tunnel_port: u16, severity: Severity) -> Problem {
+fn describe_unreachable(target: &ProbeTarget, further_nodes: usize, tunnel_port: u16, severity: Severity) -> Problem {
     let (path, advice) = match target.transport {
         Transport::DirectRoute => {
             let advice = "the network between the nodes may drop packets with the addresses of pods: switch off that \
@@ -213,7 +218,7 @@ mod tests {
     use super::*;
 
     /// Returns the severities of the problems after `rounds` in which only the first `answering` nodes reply.
-    fn judge(nodes: u8, answering: usize, rounds: u8) -> Vec<Severity> {
+    fn evaluate_replies(nodes: u8, answering: usize, rounds: u8) -> Vec<Severity> {
         let target = |number| ProbeTarget {
             node: format!("node{number}"),
             gateway: [10, 1, number, 1].into(),
@@ -222,16 +227,16 @@ mod tests {
         let sample = Vec::from_iter((0..nodes).map(target));
         let answered = sample[..answering].iter().map(|target| target.gateway).collect();
         let mut probes = Probes::default();
-        let all = Vec::from_iter((0..rounds).map(|_| probes.judge(&sample, &answered, 4789)));
+        let all = Vec::from_iter((0..rounds).map(|_| probes.evaluate_replies(&sample, &answered, 4789)));
         all.last().unwrap().iter().map(|problem| problem.severity).collect()
     }
 
     #[test]
     fn a_node_is_ready_unless_most_other_nodes_are_unreachable() {
-        assert_eq!(judge(0, 0, 1), [], "alone");
-        assert_eq!(judge(2, 0, 1), [Severity::Critical], "not yet connected");
-        assert_eq!(judge(2, 1, MISSES - 1), [], "lost packets");
-        assert_eq!(judge(2, 1, MISSES), [Severity::Error]);
-        assert_eq!(judge(5, 2, MISSES), [Severity::Critical]);
+        assert_eq!(evaluate_replies(0, 0, 1), [], "alone");
+        assert_eq!(evaluate_replies(2, 0, 1), [Severity::Critical], "not yet connected");
+        assert_eq!(evaluate_replies(2, 1, UNREACHABLE_AFTER_MISSES - 1), [], "lost packets");
+        assert_eq!(evaluate_replies(2, 1, UNREACHABLE_AFTER_MISSES), [Severity::Error]);
+        assert_eq!(evaluate_replies(5, 2, UNREACHABLE_AFTER_MISSES), [Severity::Critical]);
     }
 }

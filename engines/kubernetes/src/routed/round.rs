@@ -27,7 +27,7 @@ use super::probes::Probes;
 use super::{plugins, preceding_file};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
-use crate::overlay::settings_of;
+use crate::overlay::parse_overlay_settings;
 use crate::policy::Enforcement;
 use crate::settings::Settings;
 use crate::{files, network_file};
@@ -114,10 +114,10 @@ impl RoutedNode {
         }
     }
 
-    /// Clears the error of the Node watch if `answers`, a test request to the API, succeeds. The watch itself does not
-    /// show that the API is back, because it delivers no event until a node changes.
-    pub async fn recheck_api(&mut self, answers: impl AsyncFnOnce() -> bool) {
-        if self.has_nodes && self.api_error.is_some() && answers().await {
+    /// Clears the error of the Node watch if `is_api_reachable`, a test request to the API, succeeds. The watch itself
+    /// does not show that the API is back, because it delivers no event until a node changes.
+    pub async fn recheck_api(&mut self, is_api_reachable: impl AsyncFnOnce() -> bool) {
+        if self.has_nodes && self.api_error.is_some() && is_api_reachable().await {
             self.api_error = None;
         }
     }
@@ -167,7 +167,7 @@ impl RoutedNode {
     /// Gives the node its routes and its CNI configuration.
     async fn connect(&mut self) -> anyhow::Result<Vec<Problem>> {
         // The installed configuration is still an overlay if the operator has just switched to a routed mode.
-        let has_overlay = files::installed().as_ref().and_then(settings_of).is_some();
+        let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
             run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("remove the overlay")?;
             log::warn("removed the overlay; its pods have no network until they are deleted");
@@ -182,7 +182,7 @@ impl RoutedNode {
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
             // Tell the router which podCIDRs are already in use. For a podCIDR inside a larger LAN, `synchronize` warns
             // if the podCIDR is in use, and fails if it is new.
-            self.router.note_installed(&files::installed().unwrap_or_default());
+            self.router.note_installed(&files::read_installed_conflist().unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
                 // The podCIDR overlaps the nodes' own network, so delete any installed CNI configuration. With it, the
@@ -280,7 +280,7 @@ impl RoutedNode {
 /// Whether this node enforces NetworkPolicies by default. True if cnm's CNI configuration is not installed yet, or if
 /// the node has enforced policies so far.
 fn is_new_or_enforcing() -> bool {
-    files::installed().is_none() || policies::has_namespace_list()
+    files::read_installed_conflist().is_none() || policies::has_namespace_list()
 }
 
 fn critical(error: &anyhow::Error) -> Problem {

@@ -24,8 +24,8 @@ const PAGE_SIZE: u32 = 50;
 /// The timeout of a watch request, in seconds. The API server ends the request after this time, so a connection that
 /// stays silent for longer has failed.
 const WATCH_SECONDS: u32 = 50;
-/// The timeout for patching a node. It also limits connecting to the API, and the test request in `answers`.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for patching a node. It also limits connecting to the API, and the test request in `is_reachable`.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates the client of the Kubernetes API.
 ///
@@ -35,7 +35,7 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
     let mut config = Config::incluster().context(
         "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
     )?;
-    config.connect_timeout = Some(WRITE_TIMEOUT);
+    config.connect_timeout = Some(REQUEST_TIMEOUT);
     config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
     Client::try_from(config).context("create the Kubernetes API client")
 }
@@ -71,8 +71,8 @@ pub(crate) fn watch_nodes(client: &Client, name: Option<&str>) -> BoxStream<'sta
 }
 
 /// Whether the API answers a request for the node `name`.
-pub(crate) async fn answers(client: &Client, name: &str) -> bool {
-    matches!(tokio::time::timeout(WRITE_TIMEOUT, watch_nodes(client, Some(name)).next()).await, Ok(Some(Ok(_))))
+pub(crate) async fn is_reachable(client: &Client, name: &str) -> bool {
+    matches!(tokio::time::timeout(REQUEST_TIMEOUT, watch_nodes(client, Some(name)).next()).await, Ok(Some(Ok(_))))
 }
 
 fn parse_node(node: core::Node) -> Node {
@@ -117,7 +117,7 @@ pub(crate) async fn patch_node(client: &Client, name: &str, change: NodePatch<'_
     }
 
     let api = Api::<core::Node>::all(client.clone());
-    tokio::time::timeout(WRITE_TIMEOUT, api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)))
+    tokio::time::timeout(REQUEST_TIMEOUT, api.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)))
         .await
         .context("cannot annotate this node: the API does not answer; cnm tries again by itself")?
         .context("cannot annotate this node (cnm needs the API server, and the permission to patch nodes/status)")?;

@@ -22,6 +22,8 @@ use system::lock::{HOST_LOCK, NETWORK_LOCKS, SANDBOX_LOCKS};
 use system::log;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::overlay::PodNetwork;
+
 const USAGE: &str = "usage: cnm-kubernetes install DIRECTORY | run | ready | alive";
 /// The lock files that the manifest mounts from the node, so that this pod and the node's CNI plugins take the same
 /// locks.
@@ -66,20 +68,20 @@ async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
     prepare()?;
     let client = api::connect()?;
-    let chosen = tokio::select! {
+    let pod_network = tokio::select! {
         _ = terminate.recv() => return Ok(()),
-        chosen = overlay::choose(settings, &client) => chosen?,
+        pod_network = overlay::choose_pod_network(settings, &client) => pod_network?,
     };
-    match chosen {
-        Some(overlay) => overlay::run(settings, overlay, client).await,
-        None => routed::run(settings, &client, terminate).await,
+    match pod_network {
+        PodNetwork::Overlay(overlay) => overlay::run(settings, overlay, client).await,
+        PodNetwork::Routed => routed::run(settings, &client, terminate).await,
     }
 }
 
 /// Prepares the container for the daemon: gives it access to the node's network sysctls and network namespaces, and
 /// protects the lock files. Also marks the pod as not ready yet.
 fn prepare() -> anyhow::Result<()> {
-    files::report(Some("the node has no pod network yet; if this lasts, see the log of cnm's pod"))?;
+    files::report_readiness(Some("the node has no pod network yet; if this lasts, see the log of cnm's pod"))?;
     make_network_sysctls_writable()
         .context("cannot make /proc/sys/net writable (the container needs the securityContext of cnm's manifest)")?;
     // Make the pods' network namespaces visible. The manifest mounts either their directory itself, or the node's

@@ -72,7 +72,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         policies.configure(node_state(&node));
         // Exit if the mounted `/var/lib/kubelet/cnm` was deleted on the node: only a restart renews the mount.
         network_file::check_stamp_directory()?;
-        let api_answers = async || api::answers(client, &settings.node).await;
+        let api_answers = async || api::is_reachable(client, &settings.node).await;
         if last_contact.elapsed() > MAX_API_SILENCE {
             last_contact = Instant::now();
             if !api_answers().await {
@@ -134,7 +134,7 @@ impl Reporter {
         }
 
         let unready_reason = problems.iter().find(|problem| problem.is_critical()).map(ToString::to_string);
-        files::report(unready_reason.as_deref())?;
+        files::report_readiness(unready_reason.as_deref())?;
         pod_routes::status::write(&problems).context("write the state for `cnm status`")?;
 
         self.logged_problems = problems;

@@ -18,7 +18,7 @@ use super::objects::{self, Objects};
 use super::stale_hosts;
 use crate::api;
 
-const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT, "--socket", OVERLAY_AGENT_POD_SOCKET];
+const COMMAND: &[&str] = &["overlay-agent", "--config", files::AGENT_CONFIG, "--socket", OVERLAY_AGENT_POD_SOCKET];
 
 /// Runs the agent until SIGTERM. The agent's FDB and neighbour entries stay in the kernel afterwards, so the pods
 /// remain connected.
@@ -30,7 +30,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     tokio::spawn(stale_hosts::forget_continually(objects.clone()));
 
     let mut agent = Daemon::new(COMMAND);
-    if files::read(files::AGENT).is_some() {
+    if files::read(files::AGENT_CONFIG).is_some() {
         // The agent's configuration is left from before a restart of this container. Start the agent with it, without
         // waiting for the API server, which may be down.
         agent.start()?;
@@ -46,7 +46,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
             changed = objects.changed() => changed.context("watch the API")?,
         }
         let current = objects.borrow_and_update().clone();
-        failure.report(configure(settings, current, &mut agent).await);
+        failure.ok_or_log(configure(settings, current, &mut agent).await);
     }
     agent.stop().await;
     Ok(())
@@ -71,7 +71,7 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         // This node was deleted from Kubernetes. Stop its agent, because the other nodes cannot remove a host from the
         // overlay while that host's agent runs.
         agent.stop().await;
-        files::remove(files::AGENT)?;
+        files::remove(files::AGENT_CONFIG)?;
         bail!(
             "node {} is deleted, so overlay-agent is stopped; restart its kubelet to register the node again",
             settings.node
@@ -83,28 +83,28 @@ async fn configure(settings: &Settings, objects: Objects, agent: &mut Daemon) ->
         .overlay(None)
         .context("POD_SUBNETS is not set; set it to the cluster's --cluster-cidr in cnm's DaemonSet")?;
     let network = network::configuration(&settings.node, &overlay, &node.pod_cidrs)?;
-    let new = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
-    let old = files::read(files::AGENT).unwrap_or_default();
-    if old != new {
+    let new_config = nodes::agent_configuration(&nodes, &settings.node, &key, settings.metrics)?;
+    let old_config = files::read(files::AGENT_CONFIG).unwrap_or_default();
+    if old_config != new_config {
         // Validate the new configuration before using it. With an invalid key, the agent would exit and end this
         // container, and then nothing would watch the Secret for a corrected key.
-        files::write(files::UNCHECKED_AGENT, &new, Access::Private)?;
-        let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT]).await;
+        files::write(files::UNCHECKED_AGENT_CONFIG, &new_config, Access::Private)?;
+        let checked = run_command("overlay-agent", &["--check", "--config", files::UNCHECKED_AGENT_CONFIG]).await;
         checked.context(
             "the key in the Secret is not used, because it is invalid (restore the previous key in cnm's Secret)",
         )?;
         // Keep a copy of the key, from which the Secret is restored if it becomes empty.
         files::write(files::KEY, &key, Access::Private)?;
-        files::write(files::AGENT, &new, Access::Private)?;
+        files::write(files::AGENT_CONFIG, &new_config, Access::Private)?;
     }
     // A separate, more privileged process polls this file, and installs it on the node.
-    files::write(files::NETWORK, &format!("{network:#}\n"), Access::Private)?;
+    files::write(files::DESIRED_CONFLIST, &format!("{network:#}\n"), Access::Private)?;
 
-    if old.lines().next() != new.lines().next() {
+    if old_config.lines().next() != new_config.lines().next() {
         // The configuration's first line, the node's address, has changed. The agent reads its address only at startup,
         // so restart it instead of reloading it.
         agent.stop().await;
-    } else if old != new {
+    } else if old_config != new_config {
         agent.reload().await;
     }
     agent.start()

@@ -1,8 +1,8 @@
 //! Runs the mode `overlay`, the pod network of clusters that were installed with cnm 0.2.0.
 //!
-//! Two processes separate the privileges. The process `agent` talks to the Kubernetes API and to other nodes, and
-//! writes the CNI configuration to a file. The process `network` installs that configuration, and is the only one that
-//! may enter network namespaces.
+//! Two processes separate the privileges. The child process `cnm-kubernetes agent` watches the Kubernetes API, runs
+//! the daemon `overlay-agent`, and writes the CNI configuration to a file. The parent process (the module `network`)
+//! installs that configuration, and is the only one that may enter network namespaces.
 
 pub(crate) mod agent;
 pub(crate) mod network;
@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use cnm_kubernetes::daemon::{Daemon, LastFailure};
 use cnm_kubernetes::files;
 use cnm_kubernetes::node_api::{Connectivity, NodeEvent, NodePatch};
-use cnm_kubernetes::overlay::{of_cluster, settings_of};
+use cnm_kubernetes::overlay::{parse_overlay_settings, settings_from_nodes};
 use cnm_kubernetes::policy::Enforcement;
 use cnm_kubernetes::settings::Settings;
 use futures_util::StreamExt;
@@ -32,15 +32,28 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// fail its liveness probe.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Decides whether this node uses the mode `overlay`. Returns the overlay's settings, or `None` for a routed mode. The
+/// The kind of pod network that a node runs.
+pub(crate) enum PodNetwork {
+    /// The mode `overlay`: all pods share one `vxlan-overlay` network.
+    Overlay(OverlaySettings),
+    /// The modes `vxlan`, `direct` and `wireguard`: each node has a route to the other nodes' `podCIDRs`.
+    Routed,
+}
+
+/// Decides which kind of pod network this node runs.
+pub(crate) async fn choose_pod_network(settings: &Settings, client: &Client) -> anyhow::Result<PodNetwork> {
+    Ok(find_overlay_settings(settings, client).await?.map_or(PodNetwork::Routed, PodNetwork::Overlay))
+}
+
+/// Returns the overlay's settings, or `None` if this node does not use the mode `overlay`. The
 /// Kubernetes API is asked only if the manifest and the installed CNI configuration leave the answer open.
-pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
+async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::Result<Option<OverlaySettings>> {
     if !matches!(settings.mode, None | Some(Mode::Overlay)) {
         return Ok(None);
     }
-    let installed = files::installed();
+    let installed = files::read_installed_conflist();
     // If the node's installed CNI configuration is for the mode `overlay`, stay in that mode.
-    if let Some(current) = installed.as_ref().and_then(settings_of) {
+    if let Some(current) = installed.as_ref().and_then(parse_overlay_settings) {
         return Ok(settings.overlay(Some(current)));
     }
     // Any other installed configuration belongs to a routed mode (`vxlan`, `direct` or `wireguard`). The node stays
@@ -53,15 +66,14 @@ pub(crate) async fn choose(settings: &Settings, client: &Client) -> anyhow::Resu
         return Ok(settings.overlay(None));
     }
 
-    // Retry until the API answers. `failure.report` logs an error unless it repeats the previous error.
+    // Retry until the API answers.
     let mut failure = LastFailure::default();
     loop {
         let asked = timeout(LIST_TIMEOUT, ask_cluster(settings, client)).await.context("the API does not answer");
-        if let Some(chosen) = failure.report(asked.flatten()) {
+        if let Some(chosen) = failure.ok_or_log(asked.flatten()) {
             return Ok(chosen);
         }
-        // Report to kubelet's probes that the daemon is alive, and why the node is not ready.
-        files::report(failure.0.as_deref())?;
+        files::report_readiness(failure.message())?;
         sleep(RETRY_PAUSE).await;
     }
 }
@@ -75,7 +87,7 @@ async fn ask_cluster(settings: &Settings, client: &Client) -> anyhow::Result<Opt
     let Some(NodeEvent::All(nodes)) = api::watch_nodes(client, None).next().await.transpose()? else {
         bail!("the API has not listed the nodes");
     };
-    of_cluster(settings, &nodes)
+    settings_from_nodes(settings, &nodes)
 }
 
 /// Runs the mode `overlay` until SIGTERM. Starts `cnm-kubernetes agent` as a child process, and does the work of
@@ -107,7 +119,7 @@ async fn report_policies(thread: PolicyThread) {
     while let Ok(report) = thread.report() {
         report.problems.iter().filter(|problem| !previous.contains(*problem)).for_each(log::warn);
         if !report.problems.is_empty() || !previous.is_empty() {
-            failure.report(pod_routes::status::write(&report.problems).context("write the state for `cnm status`"));
+            failure.ok_or_log(pod_routes::status::write(&report.problems).context("write the state for `cnm status`"));
         }
         previous = report.problems;
         sleep(RETRY_PAUSE).await;
@@ -128,7 +140,7 @@ async fn advertise(client: Client, name: String, advertisement: Advertisement) {
         if let Some(node) = node
             && let Some(patch) = NodePatch::needed(&node, &advertisement, Connectivity::Connected)
         {
-            failure.report(api::patch_node(&client, &name, patch).await);
+            failure.ok_or_log(api::patch_node(&client, &name, patch).await);
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Installs the overlay's CNI configuration on the node, and runs `cnm repair --watch`.
 //!
-//! This is the privileged process of the mode `overlay`. The less privileged `cnm-kubernetes agent` generates the
-//! configuration, and starts the daemon `overlay-agent`. `cnm repair --watch` restores the network's firewall rules if
-//! another program deletes them.
+//! This is the privileged process of the mode `overlay`. It works with three other processes:
+//! - The *configurator*, started as `cnm-kubernetes agent`, generates the configuration with fewer privileges.
+//! - `overlay-agent`, the configurator's child, exchanges the pods' addresses with the other nodes.
+//! - `cnm repair --watch` restores the network's firewall rules if another program deletes them.
 
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -19,57 +20,55 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How often the loop looks for a new configuration.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Installs each new CNI configuration that the process `cnm-kubernetes agent` writes to `files::NETWORK`, until
-/// SIGTERM. `agent` is that process, or `None` if it runs in another container.
-pub(crate) async fn run(agent: Option<Daemon>) -> anyhow::Result<()> {
+/// Installs each new CNI configuration that the process `cnm-kubernetes agent` writes to `files::DESIRED_CONFLIST`,
+/// until SIGTERM. `configurator` is that process, or `None` if it runs in another container.
+pub(crate) async fn run(configurator: Option<Daemon>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("handle signals")?;
-    // If `agent` is `None`, use a placeholder without a command. The placeholder is never started, so
+    // If `configurator` is `None`, use a placeholder without a command. The placeholder is never started, so
     // it never fails, and stopping it does nothing.
-    let mut agent = agent.unwrap_or_else(|| Daemon::new(&[]));
-    let mut watcher = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
-    let mut applied = None;
+    let mut configurator = configurator.unwrap_or_else(|| Daemon::new(&[]));
+    let mut repairer = Daemon::new(&["cnm", "repair", "--watch", NETWORK]);
+    let mut applied_conflist = None;
     let mut failure = LastFailure::default();
     loop {
-        let wanted = files::read(files::NETWORK);
+        let conflist = files::read(files::DESIRED_CONFLIST);
         // Pods cannot start without `overlay-agent`, so install the configuration only when its socket accepts
         // connections.
         let has_overlay_agent = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).is_ok();
         if has_overlay_agent
-            && wanted != applied
-            && let Some(text) = &wanted
-            // `report` logs an error, and returns `Some` only on success.
-            && failure.report(apply(text).await).is_some()
+            && conflist != applied_conflist
+            && let Some(text) = &conflist
+            && failure.ok_or_log(apply(text).await).is_some()
         {
             log::info(format!("this node has the network {NETWORK}"));
-            watcher.start()?;
-            applied = wanted;
-        } else if wanted == applied
-            && let Some(text) = &wanted
+            repairer.start()?;
+            applied_conflist = conflist;
+        } else if conflist == applied_conflist
+            && let Some(text) = &conflist
         {
             // Restore the file if another program has deleted or broken it.
-            failure.report(network_file::install(serde_json::from_str(text)?));
+            failure.ok_or_log(network_file::install(serde_json::from_str(text)?));
         }
-        let waiting =
-            (!has_overlay_agent || applied.is_none()).then_some("overlay-agent does not run; see the log of cnm's pod");
-        // Pass the reason why the node is not ready, if any, to the readiness probe.
-        files::report(failure.0.as_deref().or(waiting))?;
+        let waiting_reason = (!has_overlay_agent || applied_conflist.is_none())
+            .then_some("overlay-agent does not run; see the log of cnm's pod");
+        files::report_readiness(failure.message().or(waiting_reason))?;
 
         tokio::select! {
             _ = terminate.recv() => break,
-            error = watcher.failure() => return Err(error),
-            error = agent.failure() => return Err(error),
+            error = repairer.failure() => return Err(error),
+            error = configurator.failure() => return Err(error),
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }
-    watcher.stop().await;
-    agent.stop().await;
+    repairer.stop().await;
+    configurator.stop().await;
     Ok(())
 }
 
 /// Installs a CNI configuration, and creates the overlay's links and rules even if the node has no pod yet.
-async fn apply(wanted: &str) -> anyhow::Result<()> {
-    if let Some(installed) = files::installed()
-        && !is_compatible(&installed, &serde_json::from_str(wanted)?)
+async fn apply(conflist: &str) -> anyhow::Result<()> {
+    if let Some(installed) = files::read_installed_conflist()
+        && !is_compatible(&installed, &serde_json::from_str(conflist)?)
     {
         // The old network must be removed first. That fails while pods are still connected to it.
         let advice = "the podCIDR, POD_SUBNETS, MTU or ENCRYPTED has changed: delete the pods of this node, \
@@ -77,7 +76,7 @@ async fn apply(wanted: &str) -> anyhow::Result<()> {
         run_command("cnm", &["network", "rm", NETWORK]).await.context(advice)?;
     }
 
-    network_file::install(serde_json::from_str(wanted)?)?;
+    network_file::install(serde_json::from_str(conflist)?)?;
     // Despite its name, `--ingress` also applies to a pod network: it creates the overlay's links and rules on a node
     // that has no pod yet.
     run_command("cnm", &["repair", "--ingress", NETWORK]).await.map(drop)

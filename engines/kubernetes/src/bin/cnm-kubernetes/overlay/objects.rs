@@ -24,7 +24,7 @@ use crate::api;
 /// cnm's pod.
 const SECRET: &str = "cnm";
 /// The data field of the Kubernetes Secret that stores the cluster key of `overlay-agent`.
-const KEY: &str = "key";
+const KEY_FIELD: &str = "key";
 /// The pause before another attempt to write the cluster key to the Secret.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const HTTP_FORBIDDEN: u16 = 403;
@@ -53,7 +53,7 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     // Keep only the fields that the agent needs, so that changes of other fields do not trigger a reconfiguration.
     let reduce = |Node { addresses, pod_cidrs, .. }| Node { addresses, pod_cidrs, ..Node::default() };
     while let Some(event) = events.next().await {
-        let Some(event) = failure.report(event) else { continue };
+        let Some(event) = failure.ok_or_log(event) else { continue };
         objects.send_if_modified(|Objects { nodes, .. }| match (event, nodes) {
             (NodeEvent::All(all), nodes) => {
                 *nodes = Some(all.into_iter().map(|(name, node)| (name, reduce(node))).collect());
@@ -81,7 +81,7 @@ pub(crate) async fn has_key(client: &Client) -> anyhow::Result<bool> {
 }
 
 fn key_of(secret: &core::Secret) -> Option<String> {
-    let key = secret.data.as_ref()?.get(KEY).filter(|key| !key.0.is_empty())?;
+    let key = secret.data.as_ref()?.get(KEY_FIELD).filter(|key| !key.0.is_empty())?;
     Some(String::from_utf8_lossy(&key.0).into_owned())
 }
 
@@ -90,33 +90,33 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     let mut secrets = pin!(watcher(api.clone(), api::watch_config(Some(SECRET))).default_backoff().applied_objects());
     let mut failure = LastFailure::default();
     while let Some(secret) = secrets.next().await {
-        let Some(secret) = failure.report(secret.context("watch the Secret")) else { continue };
+        let Some(secret) = failure.ok_or_log(secret.context("watch the Secret")) else { continue };
 
         if let Some(key) = key_of(&secret) {
             objects.send_modify(|objects| objects.key = Some(key));
             continue;
         }
 
-        let known = files::read(files::KEY);
-        // Retry until the write succeeds. `report` logs an error, and then returns `None`.
-        while failure.report(fill_secret(&api, &secret, known.clone()).await).is_none() {
+        let saved_key = files::read(files::KEY);
+        // Retry until the write succeeds.
+        while failure.ok_or_log(fill_secret(&api, &secret, saved_key.clone()).await).is_none() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Writes the cluster key of `overlay-agent` into the empty Secret. Uses `known`, the last valid key that this pod has
-/// saved, or else generates a new key.
+/// Writes the cluster key of `overlay-agent` into the empty Secret. Uses `saved_key`, the last valid key that this pod
+/// has saved, or else generates a new key.
 ///
 /// The patch includes the Secret's `resourceVersion`, so only the first node's patch succeeds. All nodes then receive
 /// that node's key, because they watch the Secret.
-async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, known: Option<String>) -> anyhow::Result<()> {
-    let key = match known {
+async fn fill_secret(api: &Api<core::Secret>, secret: &core::Secret, saved_key: Option<String>) -> anyhow::Result<()> {
+    let key = match saved_key {
         Some(key) => key,
         None => run_command("overlay-agent", &["--new-key"]).await?,
     };
 
-    let patch = json!({"metadata": {"resourceVersion": secret.resource_version()}, "stringData": {KEY: key}});
+    let patch = json!({"metadata": {"resourceVersion": secret.resource_version()}, "stringData": {KEY_FIELD: key}});
     match api.patch(SECRET, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => log::info(format!("wrote the key of the cluster to the Secret {SECRET}")),
         // Ignore these errors: the Secret was deleted, or another node has written its key first.

@@ -30,18 +30,18 @@ const SETTLING_TIME: Duration = Duration::from_secs(15);
 
 /// Removes deleted nodes from the agent's host list, whenever the Kubernetes nodes change and also periodically.
 pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
-    let mut settled = Instant::now() + SETTLING_TIME;
+    let mut settled_at = Instant::now() + SETTLING_TIME;
     loop {
         let nodes = objects.borrow_and_update().nodes.clone();
-        let is_done = match nodes {
+        let all_removed = match nodes {
             // An error means that the agent is not running, so try again soon.
-            Some(nodes) => forget(&nodes).await.unwrap_or(false),
+            Some(nodes) => remove_stale_hosts(&nodes).await.unwrap_or(false),
             None => true,
         };
 
-        let pause = if is_done && Instant::now() > settled { LONG_PAUSE } else { SHORT_PAUSE };
+        let pause = if all_removed && Instant::now() > settled_at { LONG_PAUSE } else { SHORT_PAUSE };
         match timeout(pause, objects.changed()).await {
-            Ok(Ok(())) => settled = Instant::now() + SETTLING_TIME,
+            Ok(Ok(())) => settled_at = Instant::now() + SETTLING_TIME,
             // The channel is closed, because the watches of the API have ended.
             Ok(Err(_)) => return,
             Err(_) => {}
@@ -54,26 +54,26 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
 ///
 /// # Errors
 /// If the agent does not run.
-async fn forget(nodes: &Nodes) -> anyhow::Result<bool> {
-    let status: Status = serde_json::from_value(ask(&Request::Status {}).await?)?;
-    let mut is_done = true;
+async fn remove_stale_hosts(nodes: &Nodes) -> anyhow::Result<bool> {
+    let status: Status = serde_json::from_value(ask_agent(&Request::Status {}).await?)?;
+    let mut all_removed = true;
     for host in status.hosts.iter().filter(|host| is_stale(nodes, host)) {
         // `alive` means that a heartbeat from the host's agent has arrived recently.
-        if !host.alive && ask(&Request::Remove { host: host.name.clone() }).await?.get("error").is_none() {
+        if !host.alive && ask_agent(&Request::Remove { host: host.name.clone() }).await?.get("error").is_none() {
             log::info(format!(
                 "removed host {} at {} from the overlay: its node is deleted",
                 host.name,
                 host.address.ip()
             ));
         } else {
-            is_done = false;
+            all_removed = false;
         }
     }
-    Ok(is_done)
+    Ok(all_removed)
 }
 
 /// Sends a request to the agent. The agent closes the connection after five seconds at most.
-async fn ask(request: &Request) -> anyhow::Result<Value> {
+async fn ask_agent(request: &Request) -> anyhow::Result<Value> {
     let mut socket = UnixStream::connect(OVERLAY_AGENT_POD_SOCKET).await?;
     socket.write_all(format!("{}\n", json!(request)).as_bytes()).await?;
 
