@@ -34,7 +34,7 @@ const MAX_REQUEST: u64 = 1024;
 /// The minimum time between two reactions to mount changes. Starting one container changes many mounts.
 const MOUNTS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after accept(2) has failed on the control socket.
-const PAUSE: Duration = Duration::from_millis(100);
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// How often to check whether a sandbox still has a process. This detects deleted sandboxes whose mount the resolver
 /// cannot see, as with rootless podman.
 const PROCESSES_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,7 +77,7 @@ pub(crate) async fn serve(directory: Directory, lock: &File, inherited: Inherite
         let Ok((stream, _)) = accepted else {
             // accept(2) usually fails because the process is out of file descriptors. Retry instead of exiting, because
             // the open DNS sockets keep working.
-            sleep(PAUSE).await;
+            sleep(ERROR_PAUSE).await;
             continue;
         };
         // Handle one request at a time, because two requests may change the same sockets. Ignore errors: the plugin
@@ -93,16 +93,17 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     let mut request = String::new();
     (&mut stream).take(MAX_REQUEST).read_to_string(&mut request).await?;
     // The plugin's PID is needed to open a sandbox path that exists only in the plugin's mount namespace.
-    let peer = stream.peer_cred()?.pid();
+    let plugin_pid = stream.peer_cred()?.pid();
     // `tag` is the name of a file in /run/cnm-dns/sandboxes, which holds the path of a container's network namespace.
     // `crates/dns/src/request.rs` describes the requests.
-    let problem = match request.trim().split_once(' ') {
-        Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, peer).err(),
-        None if matches!(request.trim(), "ready" | "version") => None,
-        None if request.trim() == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
-        None if request.trim() == "catch-up" => sandboxes.borrow_mut().catch_up().into_iter().next(),
-        Some(("check", tag)) => sandboxes.borrow_mut().check(tag, peer).err(),
-        None if request.trim() == "check" => sandboxes.borrow_mut().check_gateways().err(),
+    let line = request.trim();
+    let error = match line.split_once(' ') {
+        Some(("add" | "update", tag)) => sandboxes.borrow_mut().update(tag, plugin_pid).err(),
+        None if matches!(line, "ready" | "version") => None,
+        None if line == "update" => sandboxes.borrow_mut().update_all().into_iter().next(),
+        None if line == "catch-up" => sandboxes.borrow_mut().catch_up().into_iter().next(),
+        Some(("check", tag)) => sandboxes.borrow_mut().check(tag, plugin_pid).err(),
+        None if line == "check" => sandboxes.borrow_mut().check_gateways().err(),
         _ => Some(format!("{UNKNOWN_REQUEST} {request:?}")),
     };
     // Yield, so that aborted tasks drop their sockets before the response. An open socket keeps its network namespace
@@ -110,7 +111,7 @@ async fn handle_request(mut stream: UnixStream, sandboxes: &RefCell<Sandboxes>) 
     for _ in 0..2 {
         yield_now().await;
     }
-    stream.write_all(problem.as_deref().unwrap_or(OK).as_bytes()).await
+    stream.write_all(error.as_deref().unwrap_or(OK).as_bytes()).await
 }
 
 /// Closes a sandbox's sockets when its network namespace is unmounted. A runtime may delete the namespace without DEL.

@@ -20,7 +20,7 @@ use crate::message::Rcode;
 /// The timeout for an upstream server's response. glibc and musl have the same timeout.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an upstream server may be unresponsive before the next server is queried, too.
-const NEXT_SERVER: Duration = Duration::from_secs(1);
+const NEXT_SERVER_DELAY: Duration = Duration::from_secs(1);
 /// How long an upstream server may be unresponsive before NXDOMAIN from a later server in the list is accepted. The
 /// earlier server may belong to a VPN, and know more names. Docker waits equally long.
 const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
@@ -62,7 +62,7 @@ pub(crate) struct Attempt {
 /// A query that was sent to an upstream server, and has no response yet.
 struct Pending {
     attempt: Attempt,
-    sent: Instant,
+    sent_at: Instant,
     silent_since: Instant,
 }
 
@@ -98,11 +98,11 @@ async fn ask(attempts: Vec<Attempt>, pending: &mut Vec<Pending>) -> Option<Vec<u
         // - If an NXDOMAIN or error response is held back, until the client should get that response.
         // - Otherwise, until all queries have timed out.
         let deadline = if asks_next {
-            pending.iter().map(|server| server.silent_since + NEXT_SERVER).max()
+            pending.iter().map(|server| server.silent_since + NEXT_SERVER_DELAY).max()
         } else if let Some(Fallback { rank, .. }) = nxdomain.as_ref().or(failure.as_ref()) {
             pending.iter().filter(|server| server.attempt.rank < *rank).map(Pending::fallback_deadline).max()
         } else {
-            pending.iter().map(|server| server.sent + TIMEOUT).max()
+            pending.iter().map(|server| server.sent_at + TIMEOUT).max()
         };
 
         match next_result(pending, deadline).await {
@@ -158,15 +158,15 @@ fn probe(Pending { attempt: Attempt { exchange, health, .. }, .. }: Pending) {
 
 impl Pending {
     fn new(attempt: Attempt) -> Self {
-        let sent = Instant::now();
-        let silent_since = attempt.health.silent_since.get().unwrap_or(sent);
+        let sent_at = Instant::now();
+        let silent_since = attempt.health.silent_since.get().unwrap_or(sent_at);
         attempt.health.silent_since.set(Some(silent_since));
-        Self { attempt, sent, silent_since }
+        Self { attempt, sent_at, silent_since }
     }
 
     /// Returns the time at which to stop waiting for this server, and to use another server's NXDOMAIN or error.
     fn fallback_deadline(&self) -> Instant {
-        (self.silent_since + PREFERRED_SERVER_WAIT).max(self.sent + MIN_PREFERRED_SERVER_WAIT)
+        (self.silent_since + PREFERRED_SERVER_WAIT).max(self.sent_at + MIN_PREFERRED_SERVER_WAIT)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{Listener, REDIRECTED_PORT, Sockets};
 use crate::networks::Networks;
 use crate::upgrade;
-use crate::upstream::{PORT, Upstream};
+use crate::upstream::{DNS_PORT, Upstream};
 
 /// For each gateway address, the file names of the networks that use it.
 type NetworksByGateway = BTreeMap<IpAddr, Vec<String>>;
@@ -59,27 +59,27 @@ impl Gateways {
     /// failure is only logged, because most containers use the sockets in their own sandbox. `inherited` has the open
     /// sockets of the resolver that ran before an upgrade.
     pub(crate) fn update(&mut self, names: &[String], inherited: &mut InheritedSockets) {
-        let mut wanted = NetworksByGateway::new();
+        let mut networks_by_gateway = NetworksByGateway::new();
         // The local containers of each gateway. Their queries are redirected to this resolver even if another DNS
         // server listens on the gateway's port 53.
         let mut clients = GatewayClients::new();
         for name in names {
             let Some(network) = self.networks.get(name) else { continue };
             for &gateway in &network.gateways {
-                wanted.entry(gateway).or_default().push(name.clone());
+                networks_by_gateway.entry(gateway).or_default().push(name.clone());
                 let containers = network.local_addresses().filter(|address| address.is_ipv4() == gateway.is_ipv4());
                 clients.entry(gateway).or_default().extend(containers);
             }
         }
 
         // Open the sockets before installing the rules that redirect queries to them, so that no query is lost.
-        self.update_listeners(&wanted, inherited);
+        self.update_listeners(&networks_by_gateway, inherited);
         let Some(redirection) = &mut self.redirection else { return };
         clients.retain(|gateway, _| self.listeners.contains_key(gateway));
         match redirection.set(clients) {
             Ok(()) => {
                 self.has_redirected |= !self.listeners.is_empty();
-                for (&gateway, names) in &wanted {
+                for (&gateway, names) in &networks_by_gateway {
                     // The resolver of cnm 0.1.0 listened on port 53 itself. After an upgrade, answer the queries that
                     // still wait in the sockets inherited from it.
                     upgrade::drain_port_53(gateway, inherited, || self.handler(names));
@@ -89,20 +89,22 @@ impl Gateways {
                 "cannot update the rules for DNS queries to the networks' gateways: {error}; run `cnm repair`"
             )),
             Err(error) => {
-                log::info(format!("cannot redirect DNS queries, so listening on port {PORT} of the gateways: {error}"));
+                log::info(format!(
+                    "cannot redirect DNS queries, so listening on port {DNS_PORT} of the gateways: {error}"
+                ));
                 self.redirection = None;
                 self.listeners.clear();
-                self.update_listeners(&wanted, inherited);
+                self.update_listeners(&networks_by_gateway, inherited);
             }
         }
     }
 
-    /// Opens the sockets of the `wanted` gateways, and closes all others. If a port is in use, the next update tries
-    /// again.
-    fn update_listeners(&mut self, wanted: &NetworksByGateway, inherited: &mut InheritedSockets) {
-        let port = if self.redirection.is_some() { REDIRECTED_PORT } else { PORT };
-        self.listeners.retain(|gateway, _| wanted.contains_key(gateway));
-        for (&gateway, names) in wanted {
+    /// Opens the sockets of the gateways in `networks_by_gateway`, and closes all others. If a port is in use, the next
+    /// update tries again.
+    fn update_listeners(&mut self, networks_by_gateway: &NetworksByGateway, inherited: &mut InheritedSockets) {
+        let port = if self.redirection.is_some() { REDIRECTED_PORT } else { DNS_PORT };
+        self.listeners.retain(|gateway, _| networks_by_gateway.contains_key(gateway));
+        for (&gateway, names) in networks_by_gateway {
             if let Some(listener) = self.listeners.get(&gateway) {
                 listener.set_networks(names.clone());
             } else if let Ok(sockets) = Sockets::bind((gateway, port).into(), inherited)

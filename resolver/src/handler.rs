@@ -16,7 +16,7 @@ use crate::lookup::{Lookup, look_up};
 use crate::message::{Invalid, Query, Rcode, Transport};
 use crate::network::NetworkIndex;
 use crate::networks::Networks;
-use crate::upstream::{HealthByServer, Origin, PORT, Upstream};
+use crate::upstream::{DNS_PORT, HealthByServer, Origin, Upstream};
 
 /// The maximum number of concurrently forwarded queries per container, as in Docker. Further queries get SERVFAIL.
 const MAX_FORWARDED: usize = 1024;
@@ -35,7 +35,7 @@ pub(crate) enum SocketLocation {
 /// Handles the queries that arrive at the sockets of one sandbox or one gateway.
 #[derive(Debug)]
 pub(crate) struct Handler {
-    place: SocketLocation,
+    location: SocketLocation,
     /// The networks whose container names this handler resolves, each by its file name in `/run/cnm-dns/networks`.
     network_names: RefCell<Vec<String>>,
     networks: Rc<Networks>,
@@ -69,13 +69,13 @@ pub(crate) struct Forwarding {
 
 impl Handler {
     pub(crate) fn new(
-        place: SocketLocation,
+        location: SocketLocation,
         names: Vec<String>,
         networks: &Rc<Networks>,
         upstream: &Rc<Upstream>,
     ) -> Rc<Self> {
         Rc::new(Self {
-            place,
+            location,
             network_names: RefCell::new(names),
             networks: Rc::clone(networks),
             upstream: Rc::clone(upstream),
@@ -101,7 +101,7 @@ impl Handler {
     /// only the containers of its networks, and the host.
     fn networks_of(&self, peer: SocketAddr) -> Option<Vec<Rc<NetworkIndex>>> {
         let mut networks = self.networks.get_all(&self.network_names.borrow());
-        if self.place == SocketLocation::Sandbox {
+        if self.location == SocketLocation::Sandbox {
             return Some(networks);
         }
         let is_member = |network: &Rc<NetworkIndex>| network.has_container_at(peer.ip());
@@ -117,17 +117,17 @@ impl Handler {
     /// Returns the key under which a client's concurrent queries and connections are counted. Sockets on a gateway
     /// address count by source address. Sockets in a sandbox serve one container, so their key is always `None`.
     fn client(&self, peer: SocketAddr) -> Client {
-        (self.place == SocketLocation::Gateway).then(|| peer.ip())
+        (self.location == SocketLocation::Gateway).then(|| peer.ip())
     }
 
-    /// Decides how to respond to a DNS message. `listening` identifies the network namespace in which the message
-    /// arrived.
+    /// Decides how to respond to a DNS message. `listening_socket` identifies the network namespace in which the
+    /// message arrived.
     pub(crate) fn reply(
         &self,
         message: &[u8],
         transport: Transport,
         peer: SocketAddr,
-        listening: &Weak<UdpSocket>,
+        listening_socket: &Weak<UdpSocket>,
     ) -> Reply {
         let Some(networks) = self.networks_of(peer) else { return Reply::Nothing };
         let query = match Query::parse(message, transport) {
@@ -148,7 +148,7 @@ impl Handler {
         };
 
         let query = Rc::new(query);
-        let attempts = self.attempts(&query, &networks, listening);
+        let attempts = self.attempts(&query, &networks, listening_socket);
         if attempts.is_empty() {
             return Reply::Response(query.response(if name_exists { Rcode::NOERROR } else { Rcode::SERVFAIL }, &[]));
         }
@@ -166,7 +166,7 @@ impl Handler {
     fn reply_to_own_query(&self, query: Query, networks: &[Rc<NetworkIndex>]) -> Reply {
         let uses_gateway_as_upstream =
             |network: &Rc<NetworkIndex>| !network.internal && network.forwards_only_to_gateways();
-        if self.place == SocketLocation::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
+        if self.location == SocketLocation::Sandbox || !networks.iter().any(uses_gateway_as_upstream) {
             return Reply::Response(query.response(Rcode::SERVFAIL, &[]));
         }
 
@@ -189,13 +189,18 @@ impl Handler {
     /// A sandbox's handler normally queries the servers in `forward` from inside the sandbox. Other queries are sent
     /// from the host. If all of a container's networks are internal, the host queries only servers on the network's
     /// gateway addresses, so that it leaks no query to other machines.
-    fn attempts(&self, query: &Rc<Query>, networks: &[Rc<NetworkIndex>], listening: &Weak<UdpSocket>) -> Vec<Attempt> {
+    fn attempts(
+        &self,
+        query: &Rc<Query>,
+        networks: &[Rc<NetworkIndex>],
+        listening_socket: &Weak<UdpSocket>,
+    ) -> Vec<Attempt> {
         let is_internal_only = networks.iter().all(|network| network.internal);
         // Use an internal network's upstream servers only if all of the container's networks are internal.
         let mut usable = networks.iter().filter(|network| !network.internal || is_internal_only);
         let forwarding_network = usable.find(|network| !network.forward.is_empty());
         let servers = match forwarding_network {
-            Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, PORT)).collect(),
+            Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).collect(),
             None => self.upstream.host_servers(),
         };
 
@@ -208,10 +213,10 @@ impl Handler {
             // could fail: a macvlan container cannot reach its host, and queries to a gateway address are redirected
             // back to this resolver.
             let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
-            let is_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
-            if forwarding_network.is_some() && self.place == SocketLocation::Sandbox && !is_host() {
+            let runs_on_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
+            if forwarding_network.is_some() && self.location == SocketLocation::Sandbox && !runs_on_host() {
                 let health = self.health.get(server);
-                attempts.push(attempt(Origin::Sandbox(listening.clone()), Rc::clone(&health)));
+                attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));
                 // Fall back to the host's namespace: the sandbox may be unable to reach the server, for example without
                 // masquerading.
                 if !is_internal_only && !health.is_reachable.get() {

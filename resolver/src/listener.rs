@@ -25,7 +25,7 @@ const MAX_UDP_QUERY: usize = 4096;
 /// How long a TCP connection stays open without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a socket error, so that a permanent error does not cause a busy loop.
-const PAUSE: Duration = Duration::from_millis(100);
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A bound UDP socket and a bound TCP socket for DNS, which no task serves yet.
 #[derive(Debug)]
@@ -93,25 +93,25 @@ impl Sockets {
 
 async fn serve_udp(socket: Rc<UdpSocket>, handler: Rc<Handler>) {
     // Other tasks get only a weak reference, so that the socket closes at once when the sandbox is deleted.
-    let listening = Rc::downgrade(&socket);
+    let listening_socket = Rc::downgrade(&socket);
     // Dropping the set aborts the queries that are still being forwarded.
     let mut forwarded = JoinSet::new();
     let mut buffer = vec![0; MAX_UDP_QUERY];
     loop {
         let Ok((length, peer)) = socket.recv_from(&mut buffer).await else {
-            sleep(PAUSE).await;
+            sleep(ERROR_PAUSE).await;
             continue;
         };
-        match handler.reply(&buffer[..length], Transport::Udp, peer, &listening) {
+        match handler.reply(&buffer[..length], Transport::Udp, peer, &listening_socket) {
             Reply::Nothing => {}
             Reply::Response(response) => send_or_drop(&socket, &response, peer),
             Reply::Forward(forwarding) => {
                 // Remove the finished tasks from the set.
                 while forwarded.try_join_next().is_some() {}
-                let listening = listening.clone();
+                let listening_socket = listening_socket.clone();
                 forwarded.spawn_local(async move {
                     let response = forwarding.response().await;
-                    if let Some(socket) = listening.upgrade() {
+                    if let Some(socket) = listening_socket.upgrade() {
                         send_or_drop(&socket, &response, peer);
                     }
                 });
@@ -126,24 +126,24 @@ fn send_or_drop(socket: &UdpSocket, response: &[u8], peer: SocketAddr) {
     let _ = sendto(socket.as_raw_fd(), response, &SockaddrStorage::from(peer), MsgFlags::empty());
 }
 
-/// Accepts TCP connections, and serves each in its own task. The UDP socket `listening` only identifies the network
-/// namespace, so that `handler` can forward queries from inside the sandbox.
-async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handler: Rc<Handler>) {
+/// Accepts TCP connections, and serves each in its own task. The UDP socket `listening_socket` only identifies the
+/// network namespace, so that `handler` can forward queries from inside the sandbox.
+async fn serve_tcp(listener: Rc<TcpListener>, listening_socket: Weak<UdpSocket>, handler: Rc<Handler>) {
     // Dropping the set closes all connections.
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, peer)) = listener.accept().await else {
-            sleep(PAUSE).await;
+            sleep(ERROR_PAUSE).await;
             continue;
         };
         while connections.try_join_next().is_some() {}
         // Close the connection if the client has too many connections, or may not use this resolver.
         let Some(permit) = handler.admit_connection(peer) else { continue };
         let handler = Rc::clone(&handler);
-        let listening = listening.clone();
+        let listening_socket = listening_socket.clone();
         connections.spawn_local(async move {
             // An error means that the client has closed the connection, or sends no more queries.
-            let _ = serve_connection(stream, peer, &listening, &handler).await;
+            let _ = serve_connection(stream, peer, &listening_socket, &handler).await;
             drop(permit);
         });
     }
@@ -152,7 +152,7 @@ async fn serve_tcp(listener: Rc<TcpListener>, listening: Weak<UdpSocket>, handle
 async fn serve_connection(
     mut stream: TcpStream,
     peer: SocketAddr,
-    listening: &Weak<UdpSocket>,
+    listening_socket: &Weak<UdpSocket>,
     handler: &Handler,
 ) -> io::Result<()> {
     loop {
@@ -160,7 +160,7 @@ async fn serve_connection(
         let mut query = vec![0; length.into()];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
 
-        let response = match handler.reply(&query, Transport::Tcp, peer, listening) {
+        let response = match handler.reply(&query, Transport::Tcp, peer, listening_socket) {
             Reply::Nothing => return Ok(()),
             Reply::Response(response) => response,
             Reply::Forward(forwarding) => forwarding.response().await,

@@ -6,20 +6,20 @@
 use std::net::IpAddr;
 
 /// The length of the DNS header, in bytes.
-const HEADER: usize = 12;
+const HEADER_LENGTH: usize = 12;
 /// The longest accepted query, in bytes. Only dynamic updates and key exchanges exceed a few hundred bytes.
 const MAX_QUERY: usize = 16 << 10;
 /// The maximum length of an encoded domain name, in bytes.
 const MAX_NAME: usize = 255;
 const MAX_LABEL: u8 = 63;
 /// The maximum size of a UDP response without EDNS.
-const PLAIN_UDP: u16 = 512;
+const PLAIN_UDP_SIZE: u16 = 512;
 /// The maximum size of a UDP response with EDNS. This size avoids IP fragmentation.
-const LONG_UDP: u16 = 1232;
+const EDNS_UDP_SIZE: u16 = 1232;
 /// The length of a resource record without its RDATA: a compressed name, the type, the class, the TTL and RDLENGTH.
-const RECORD: usize = 12;
+const RECORD_OVERHEAD: usize = 12;
 /// The length of an OPT record without options.
-const OPT_RECORD: usize = 11;
+const OPT_RECORD_LENGTH: usize = 11;
 
 // The offsets of the header's 16-bit fields (RFC 1035, section 4.1.1).
 const FLAGS: usize = 2;
@@ -36,6 +36,11 @@ const TRUNCATED: u16 = 0x0200;
 const RECURSION_DESIRED: u16 = 0x0100;
 const RECURSION_AVAILABLE: u16 = 0x0080;
 const CHECKING_DISABLED: u16 = 0x0010;
+
+/// The bits of the response code in the low byte of the header's flags.
+const RCODE_MASK: u8 = 0x0f;
+/// The DO bit in the high byte of an OPT record's flags.
+const DNSSEC_OK: u8 = 0x80;
 
 /// Record types.
 pub(crate) const A: u16 = 1;
@@ -69,7 +74,7 @@ impl Rcode {
 
     /// Reads the RCODE from the header of a response.
     pub(crate) fn of(response: &[u8]) -> Self {
-        Self(response.get(3).map_or(Self::FORMERR.0, |flags| flags & 15))
+        Self(response.get(3).map_or(Self::FORMERR.0, |flags| flags & RCODE_MASK))
     }
 
     /// Whether the code reports a failure of the server, so that another server should be tried.
@@ -124,7 +129,7 @@ impl Query {
     /// Parses a query, after checking its size and its record counts.
     pub(crate) fn parse(message: &[u8], transport: Transport) -> Result<Self, Invalid> {
         let flags = read_u16(message, FLAGS).ok_or(Invalid::NoQuery)?;
-        if flags & RESPONSE != 0 || message.len() < HEADER {
+        if flags & RESPONSE != 0 || message.len() < HEADER_LENGTH {
             return Err(Invalid::NoQuery);
         }
 
@@ -144,13 +149,14 @@ impl Query {
         let class = read_u16(message, name_end + 2)?;
         let question_end = name_end + 4;
 
-        let has_only_additional_records = message[ANCOUNT..ARCOUNT] == [0; 4] && message[ARCOUNT..HEADER] != [0; 2];
+        let has_only_additional_records =
+            message[ANCOUNT..ARCOUNT] == [0; 4] && message[ARCOUNT..HEADER_LENGTH] != [0; 2];
         let edns = match message[question_end..] {
             // An OPT record: root name, type, UDP size, extended RCODE, version, flags, data length.
             [0, 0, kind, high, low, _, version, flags, _, _, _, ..]
                 if u16::from(kind) == OPT && has_only_additional_records =>
             {
-                Some(Edns { udp_size: u16::from_be_bytes([high, low]), version, dnssec_ok: flags & 0x80 })
+                Some(Edns { udp_size: u16::from_be_bytes([high, low]), version, dnssec_ok: flags & DNSSEC_OK })
             }
             _ => None,
         };
@@ -175,12 +181,12 @@ impl Query {
 
     /// Returns the size of the largest UDP response that the client accepts.
     pub(crate) fn udp_size(&self) -> u16 {
-        self.edns.map_or(PLAIN_UDP, |edns| edns.udp_size.max(PLAIN_UDP))
+        self.edns.map_or(PLAIN_UDP_SIZE, |edns| edns.udp_size.max(PLAIN_UDP_SIZE))
     }
 
     fn max_response(&self) -> usize {
         match self.transport {
-            Transport::Udp => self.udp_size().min(LONG_UDP).into(),
+            Transport::Udp => self.udp_size().min(EDNS_UDP_SIZE).into(),
             Transport::Tcp => u16::MAX.into(),
         }
     }
@@ -189,22 +195,22 @@ impl Query {
     /// response can hold, so that an overlong list still overflows and sets the TC (truncated) bit.
     pub(crate) fn address_limit(&self) -> usize {
         // The shortest address record is an A record, with 4 bytes of RDATA.
-        self.max_response() / (RECORD + 4)
+        self.max_response() / (RECORD_OVERHEAD + 4)
     }
 
     /// Builds the response to this query. If not all records fit, sets the TC bit, so that the client retries by TCP.
     pub(crate) fn response(&self, rcode: Rcode, records: &[Record<'_>]) -> Vec<u8> {
         // The response repeats the query's one question.
         let mut response = start_response(&self.message, rcode, 1);
-        response.extend(&self.message[HEADER..self.question_end]);
+        response.extend(&self.message[HEADER_LENGTH..self.question_end]);
 
-        let room = self.max_response() - self.edns.map_or(0, |_| OPT_RECORD);
+        let max_length = self.max_response() - self.edns.map_or(0, |_| OPT_RECORD_LENGTH);
         let mut count = 0u16;
         for record in records {
-            let before = response.len();
+            let record_start = response.len();
             write_record(&mut response, record);
-            if response.len() > room {
-                response.truncate(before);
+            if response.len() > max_length {
+                response.truncate(record_start);
                 response[FLAGS] |= TRUNCATED.to_be_bytes()[0];
                 break;
             }
@@ -216,7 +222,7 @@ impl Query {
             // Append an OPT record as the only additional record. It carries the upper bits of the RCODE.
             response[ARCOUNT + 1] = 1;
             response.push(0);
-            response.extend([OPT.to_be_bytes(), LONG_UDP.to_be_bytes()].as_flattened());
+            response.extend([OPT.to_be_bytes(), EDNS_UDP_SIZE.to_be_bytes()].as_flattened());
             response.extend([rcode.0 >> 4, 0, edns.dnssec_ok, 0, 0, 0]);
         }
         response
@@ -226,7 +232,7 @@ impl Query {
     /// the query was forwarded. Returns `None` if the message does not belong to this query.
     pub(crate) fn accept_response(&self, id: [u8; 2], mut message: Vec<u8>) -> Option<Vec<u8>> {
         let flags = read_u16(&message, FLAGS)?;
-        if message.len() < HEADER || message[..2] != id || flags & RESPONSE == 0 {
+        if message.len() < HEADER_LENGTH || message[..2] != id || flags & RESPONSE == 0 {
             return None;
         }
 
@@ -236,7 +242,7 @@ impl Query {
             // Some servers omit the question section in errors, truncated responses and responses to updates.
             0 => message[ANCOUNT..NSCOUNT] == [0; 2],
             1 => {
-                message.get(HEADER..name_end)?.eq_ignore_ascii_case(&self.message[HEADER..name_end])
+                message.get(HEADER_LENGTH..name_end)?.eq_ignore_ascii_case(&self.message[HEADER_LENGTH..name_end])
                     && message.get(name_end..self.question_end)? == &self.message[name_end..self.question_end]
             }
             _ => false,
@@ -249,33 +255,33 @@ impl Query {
 /// Whether a message's size and record counts are plausible for a query.
 fn has_plausible_counts(message: &[u8], flags: u16) -> bool {
     let [questions, answers, authorities, additionals] =
-        [QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT].map(|at| read_u16(message, at).unwrap_or(0));
+        [QDCOUNT, ANCOUNT, NSCOUNT, ARCOUNT].map(|offset| read_u16(message, offset).unwrap_or(0));
     // A standard query has at most one authority record (the SOA in an IXFR request) and two additional records (OPT
     // and TSIG). Other opcodes, such as dynamic updates, may have more records.
     let has_few_records = answers == 0 && authorities <= 1 && additionals <= 2;
     message.len() <= MAX_QUERY && questions == 1 && (has_few_records || flags & OPCODE != 0)
 }
 
-fn read_u16(message: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_be_bytes([*message.get(at)?, *message.get(at + 1)?]))
+fn read_u16(message: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_be_bytes([*message.get(offset)?, *message.get(offset + 1)?]))
 }
 
 /// Returns the name in the question section, and the offset after it. As the first name of the message, it is never
 /// compressed.
 fn read_name(message: &[u8]) -> Option<(String, usize)> {
     let mut name = String::with_capacity(64);
-    let mut at = HEADER;
+    let mut offset = HEADER_LENGTH;
     loop {
-        let length = *message.get(at)?;
-        let label = message.get(at + 1..at + 1 + usize::from(length))?;
-        at += 1 + label.len();
-        if length > MAX_LABEL || at - HEADER > MAX_NAME {
+        let length = *message.get(offset)?;
+        let label = message.get(offset + 1..offset + 1 + usize::from(length))?;
+        offset += 1 + label.len();
+        if length > MAX_LABEL || offset - HEADER_LENGTH > MAX_NAME {
             return None;
         }
         if label.is_empty() {
             // The empty label ends the name. Remove the final dot.
             name.pop();
-            return Some((name, at));
+            return Some((name, offset));
         }
         // Replace a dot inside a label with `?`, so that it cannot be mistaken for a label separator.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'.';
@@ -286,11 +292,11 @@ fn read_name(message: &[u8]) -> Option<(String, usize)> {
 
 /// Builds the header of the response to `query`, which must have a complete header.
 fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
-    let repeated = read_u16(query, FLAGS).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
+    let copied_flags = read_u16(query, FLAGS).unwrap_or(0) & (OPCODE | RECURSION_DESIRED | CHECKING_DISABLED);
     let authority = if matches!(rcode, Rcode::NOERROR | Rcode::NXDOMAIN) { AUTHORITATIVE } else { 0 };
-    let flags = RESPONSE | RECURSION_AVAILABLE | repeated | authority | u16::from(rcode.0 & 15);
+    let flags = RESPONSE | RECURSION_AVAILABLE | copied_flags | authority | u16::from(rcode.0 & RCODE_MASK);
 
-    let mut response = Vec::with_capacity(PLAIN_UDP.into());
+    let mut response = Vec::with_capacity(PLAIN_UDP_SIZE.into());
     response.extend(&query[..2]);
     response.extend([flags, questions, 0, 0, 0].map(u16::to_be_bytes).as_flattened());
     response
@@ -298,7 +304,7 @@ fn start_response(query: &[u8], rcode: Rcode, questions: u16) -> Vec<u8> {
 
 /// Appends an answer record for the queried name. The TTL is 0, because containers come and go.
 fn write_record(response: &mut Vec<u8>, record: &Record<'_>) {
-    const POINTER_TO_QUESTION: u16 = 0xc000 | HEADER as u16;
+    const POINTER_TO_QUESTION: u16 = 0xc000 | HEADER_LENGTH as u16;
     let (kind, length) = match record {
         Record::Address(IpAddr::V4(_)) => (A, 4),
         Record::Address(IpAddr::V6(_)) => (AAAA, 16),

@@ -180,20 +180,20 @@ impl WatchedNetwork {
 
         let network = Rc::make_mut(&mut self.network);
         let capacity = self.hosts.len();
-        // `deleted` starts with all known files. Each file that is still listed moves back to `self.hosts`.
-        let mut deleted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
+        // `unlisted` starts with all known files. Each file that is still listed moves back to `self.hosts`.
+        let mut unlisted = std::mem::replace(&mut self.hosts, HashMap::with_capacity(capacity));
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let name = entry.file_name();
             // Find the file's cached state. It is already in `self.hosts` if readdir(3) returns the name a second time,
             // which can happen when the file is replaced during the listing.
-            let mut file = deleted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
+            let mut file = unlisted.remove(&name).or_else(|| self.hosts.remove(&name)).unwrap_or_default();
             file.refresh(entry.metadata().ok().as_ref().map(FileVersion::new), || entry.path(), network);
             self.hosts.insert(name, file);
         }
 
         // readdir(3) can miss a file that is replaced during the listing, so check that each unlisted file is really
         // gone.
-        for (name, mut file) in deleted {
+        for (name, mut file) in unlisted {
             let path = directory.join(&name);
             file.refresh(FileVersion::of(&path), || path, network);
             if file.version.is_some() {

@@ -23,16 +23,16 @@ use nix::libc::{EEXIST, RT_SCOPE_HOST};
 
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::{REDIRECTED_PORT, Sockets};
-use crate::upstream::PORT;
+use crate::upstream::DNS_PORT;
 
 /// The resolver's address inside each container.
-pub(crate) const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub(crate) const RESOLVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The resolver's address in containers where another DNS server uses 127.0.0.11. Users pass it to `docker run --dns`;
 /// it is the same on every host.
-const SECOND_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
+const ALTERNATIVE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 /// The ports on which the resolver listens inside a container instead of port 53, assigned from the highest down. IANA
 /// has reserved them, so no other program uses them.
-const PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
+const LISTEN_PORTS: RangeInclusive<u16> = 249..=REDIRECTED_PORT;
 /// The index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 
@@ -52,9 +52,9 @@ pub(crate) type OpenSockets = BTreeSet<SocketAddr>;
 pub(crate) struct Installed {
     /// The addresses of all sockets that the sandbox needs. Empty if another DNS server uses 127.0.0.11, and the kernel
     /// cannot redirect queries.
-    pub(crate) needed: BTreeSet<SocketAddr>,
+    pub(crate) needed_addresses: BTreeSet<SocketAddr>,
     /// The newly opened sockets, by address.
-    pub(crate) opened: BTreeMap<SocketAddr, Sockets>,
+    pub(crate) new_sockets: BTreeMap<SocketAddr, Sockets>,
     /// Whether nftables rules redirect DNS queries from port 53 to the resolver's sockets. Without such rules, the
     /// resolver must bind port 53 itself.
     pub(crate) is_redirected: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Installed {
 
 impl Redirection {
     fn resolver(&self) -> IpAddr {
-        if self.has_foreign_resolver { SECOND_RESOLVER } else { RESOLVER }.into()
+        if self.has_foreign_resolver { ALTERNATIVE_ADDRESS } else { RESOLVER_ADDRESS }.into()
     }
 
     fn addresses(&self) -> BTreeSet<IpAddr> {
@@ -70,10 +70,10 @@ impl Redirection {
     }
 
     /// Maps each DNS server address to the socket that receives its queries. Returns `None` if `method` needs more
-    /// ports than [`PORTS`] has.
+    /// ports than [`LISTEN_PORTS`] has.
     fn targets(&self, method: DnsMethod) -> Option<DnsTargets> {
-        let mut v4_ports = PORTS.rev();
-        let mut v6_ports = PORTS.rev();
+        let mut v4_ports = LISTEN_PORTS.rev();
+        let mut v6_ports = LISTEN_PORTS.rev();
         let gateways = self.gateways.iter().copied().filter(|gateway| *gateway != self.resolver());
         let target = |address: IpAddr| {
             let port = match method {
@@ -81,15 +81,15 @@ impl Redirection {
                 DnsMethod::Stateless => v4_ports.next()?,
                 DnsMethod::Nat => REDIRECTED_PORT,
             };
-            let ip = if address.is_ipv6() { IpAddr::from(Ipv6Addr::LOCALHOST) } else { RESOLVER.into() };
+            let ip = if address.is_ipv6() { IpAddr::from(Ipv6Addr::LOCALHOST) } else { RESOLVER_ADDRESS.into() };
             Some((address, SocketAddr::new(ip, port)))
         };
         std::iter::once(self.resolver()).chain(gateways).map(target).collect()
     }
 
     /// Opens the missing sockets in the sandbox at `path`, and installs the redirection rules. Also adds a route to
-    /// `SECOND_RESOLVER` if the sandbox uses that address. `previous` is the redirection to replace, with the sockets
-    /// that are already open.
+    /// `ALTERNATIVE_ADDRESS` if the sandbox uses that address. `previous` is the redirection to replace, with the
+    /// sockets that are already open.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -99,13 +99,16 @@ impl Redirection {
         if self.has_foreign_resolver {
             add_route(path)?;
         }
-        let sandbox = open(path)?;
+        let sandbox = open_sandbox(path)?;
         let no_sockets = OpenSockets::new();
-        let open = previous.map_or(&no_sockets, |(_, open)| open);
+        let existing_sockets = previous.map_or(&no_sockets, |(_, existing_sockets)| existing_sockets);
         // Use NAT in a user namespace: there, the kernel refuses nftables rules that rewrite packet headers directly.
         let preferred = if sandbox.is_in_user_namespace() { DnsMethod::Nat } else { DnsMethod::Stateless };
-        let mut install =
-            || sandbox.run(|| self.install_here(open, preferred, inherited)).map_err(|error| error.to_string());
+        let mut install = || {
+            sandbox
+                .run(|| self.install_in_current_netns(existing_sockets, preferred, inherited))
+                .map_err(|error| error.to_string())
+        };
 
         let mut installed = install()?;
         if installed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
@@ -113,12 +116,13 @@ impl Redirection {
             apply(path, &[bring_up_loopback()])?.map_err(|error| error.to_string())?;
             installed = install()?;
         }
-        let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER} in {path}: {error}"))?;
+        let installed = installed.map_err(|error| format!("cannot listen on {RESOLVER_ADDRESS} in {path}: {error}"))?;
 
-        // Keep the route to `SECOND_RESOLVER` only while queries to that address are redirected.
+        // Keep the route to `ALTERNATIVE_ADDRESS` only while queries to that address are redirected.
         let had_route =
             self.has_foreign_resolver || previous.is_some_and(|(previous, _)| previous.has_foreign_resolver);
-        if had_route && !(self.has_foreign_resolver && installed.is_redirected) {
+        let needs_route = self.has_foreign_resolver && installed.is_redirected;
+        if had_route && !needs_route {
             delete_route(path)?;
         }
         Ok(installed)
@@ -126,51 +130,51 @@ impl Redirection {
 
     /// Opens the sockets and installs the rules in the calling thread's network namespace. Tries the `preferred`
     /// method, then NAT, then binding port 53 without rules.
-    fn install_here(
+    fn install_in_current_netns(
         &self,
-        open: &OpenSockets,
+        existing_sockets: &OpenSockets,
         preferred: DnsMethod,
         inherited: &mut InheritedSockets,
     ) -> io::Result<Installed> {
-        let mut opened = BTreeMap::new();
+        let mut new_sockets = BTreeMap::new();
         let mut bind = |address: SocketAddr| -> io::Result<()> {
-            if !open.contains(&address) && !opened.contains_key(&address) {
-                opened.insert(address, Sockets::bind(address, inherited)?);
+            if !existing_sockets.contains(&address) && !new_sockets.contains_key(&address) {
+                new_sockets.insert(address, Sockets::bind(address, inherited)?);
             }
             Ok(())
         };
-        let main = SocketAddr::from((RESOLVER, REDIRECTED_PORT));
-        bind(main)?;
+        let main_address = SocketAddr::from((RESOLVER_ADDRESS, REDIRECTED_PORT));
+        bind(main_address)?;
 
         let redirected = DnsRedirection::open().and_then(|mut rules| {
-            let previous = rules.method();
+            let previous_method = rules.method();
             // Do not switch a sandbox from NAT to stateless rules: conntrack already has NAT entries for its queries.
-            let method = if previous == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
+            let method = if previous_method == Some(DnsMethod::Nat) { DnsMethod::Nat } else { preferred };
             let targets = self.set_rules(&mut rules, method, &mut bind);
             // Replacing earlier rules deletes them, which makes closing the netfilter socket slow.
-            if previous.is_some() {
+            if previous_method.is_some() {
                 close_in_background(rules);
             }
             targets
         });
 
-        let needed = match &redirected {
+        let needed_addresses = match &redirected {
             Ok(targets) => targets.values().copied().collect(),
             // Redirection has worked in this sandbox before, so treat the error as temporary.
-            Err(error) if open.contains(&main) => return Err(io::Error::other(error.to_string())),
+            Err(error) if existing_sockets.contains(&main_address) => return Err(io::Error::other(error.to_string())),
             // Open no socket. The redirection rules have failed, and listening on 127.0.0.11:53 is no alternative,
             // because another DNS server, such as Docker's, uses that address.
             Err(_) if self.has_foreign_resolver => BTreeSet::new(),
             // The kernel lacks the features to redirect packets, so listen on port 53 directly. The drawback is that a
             // DNS server in the container cannot bind `0.0.0.0:53`.
             Err(_) => {
-                let address = SocketAddr::from((RESOLVER, PORT));
+                let address = SocketAddr::from((RESOLVER_ADDRESS, DNS_PORT));
                 bind(address)?;
                 BTreeSet::from([address])
             }
         };
-        opened.retain(|address, _| needed.contains(address));
-        Ok(Installed { needed, opened, is_redirected: redirected.is_ok() })
+        new_sockets.retain(|address, _| needed_addresses.contains(address));
+        Ok(Installed { needed_addresses, new_sockets, is_redirected: redirected.is_ok() })
     }
 
     /// Opens the resolver's sockets with `bind`, and installs the rules that redirect DNS queries to them. If
@@ -211,7 +215,7 @@ impl Redirection {
         // connect(2) on a UDP socket checks that some route exists, without sending a packet.
         let has_route = || {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
-                .and_then(|socket| socket.connect((SECOND_RESOLVER, PORT)))
+                .and_then(|socket| socket.connect((ALTERNATIVE_ADDRESS, DNS_PORT)))
                 .is_ok()
         };
         let exists = in_sandbox(path, || {
@@ -224,10 +228,10 @@ impl Redirection {
 
 /// Runs `work` in the network namespace of a sandbox.
 pub(crate) fn in_sandbox<T>(path: &str, work: impl FnOnce() -> T) -> Result<T, String> {
-    open(path)?.run(work).map_err(|error| error.to_string())
+    open_sandbox(path)?.run(work).map_err(|error| error.to_string())
 }
 
-fn open(path: &str) -> Result<Sandbox, String> {
+fn open_sandbox(path: &str) -> Result<Sandbox, String> {
     Sandbox::open(path).map_err(|error| format!("cannot open {path}: {error}"))
 }
 
@@ -248,10 +252,10 @@ fn close_in_background(rules: DnsRedirection) {
     std::thread::spawn(move || drop(rules));
 }
 
-/// Returns the route to [`SECOND_RESOLVER`] through `lo`. A container in an internal network has no default route, so
-/// without this route its queries would fail before they reach the redirection rules.
+/// Returns the route to [`ALTERNATIVE_ADDRESS`] through `lo`. A container in an internal network has no default route,
+/// so without this route its queries would fail before they reach the redirection rules.
 fn route() -> Route {
-    Route { link: LOOPBACK, scope: Some(RT_SCOPE_HOST), ..Route::new(IpAddr::V4(SECOND_RESOLVER).into(), None) }
+    Route { link: LOOPBACK, scope: Some(RT_SCOPE_HOST), ..Route::new(IpAddr::V4(ALTERNATIVE_ADDRESS).into(), None) }
 }
 
 fn add_route(path: &str) -> Result<(), String> {
@@ -273,28 +277,30 @@ const fn bring_up_loopback() -> Change {
 /// Applies changes in a sandbox. The outer error means that the sandbox cannot be opened; the inner error is the first
 /// change that the kernel has refused.
 fn apply(path: &str, changes: &[Change]) -> Result<Result<(), KernelError>, String> {
-    let mut kernel = Linux::open(Some(open(path)?)).map_err(|error| error.to_string())?;
+    let mut kernel = Linux::open(Some(open_sandbox(path)?)).map_err(|error| error.to_string())?;
     Ok(kernel.apply(Netns::Sandbox, changes).into_iter().collect())
 }
 
 /// Whether another DNS server, such as Docker's, listens on 127.0.0.11 in the calling thread's network namespace.
 ///
 /// True if all of these conditions hold:
-/// - An unconnected UDP socket is bound to 127.0.0.11, on a port outside of this resolver's `PORTS`.
+/// - An unconnected UDP socket is bound to 127.0.0.11, on a port outside of this resolver's `LISTEN_PORTS`.
 /// - This resolver has not `inherited` a socket on 127.0.0.11:53 from before an upgrade.
 /// - cnm's rules do not redirect 127.0.0.11 yet. Once they do, an unknown socket on that address is a DNS client's.
 pub(crate) fn detect_foreign_resolver(inherited: &InheritedSockets) -> bool {
     // The second and third columns of `/proc/net/udp` are the local and the remote `ADDRESS:PORT`, in hexadecimal.
-    let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER.octets()));
-    let is_other = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !PORTS.contains(&port));
+    let address = format!("{:08X}:", u32::from_ne_bytes(RESOLVER_ADDRESS.octets()));
+    let is_foreign_port = |port: &str| u16::from_str_radix(port, 16).is_ok_and(|port| !LISTEN_PORTS.contains(&port));
     let sockets = fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
     let has_socket = sockets.lines().any(|line| {
         let mut columns = line.split_whitespace().skip(1);
-        columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_other)
+        columns.next().and_then(|local| local.strip_prefix(&address)).is_some_and(is_foreign_port)
             && columns.next() == Some("00000000:0000")
     });
 
     has_socket
-        && !inherited.has_socket_at((RESOLVER, PORT).into())
-        && !DnsRedirection::open().and_then(|mut rules| rules.exists(&[RESOLVER.into()].into())).unwrap_or_default()
+        && !inherited.has_socket_at((RESOLVER_ADDRESS, DNS_PORT).into())
+        && !DnsRedirection::open()
+            .and_then(|mut rules| rules.exists(&[RESOLVER_ADDRESS.into()].into()))
+            .unwrap_or_default()
 }

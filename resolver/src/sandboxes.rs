@@ -21,7 +21,7 @@ use crate::handler::{Handler, SocketLocation};
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Listener;
 use crate::networks::{FileVersion, Networks};
-use crate::redirection::{Installed, RESOLVER, Redirection, detect_foreign_resolver, in_sandbox};
+use crate::redirection::{Installed, RESOLVER_ADDRESS, Redirection, detect_foreign_resolver, in_sandbox};
 use crate::upstream::Upstream;
 
 /// How many consecutive calls of `close_abandoned` must find no process in a sandbox before its sockets are closed. A
@@ -38,7 +38,7 @@ pub(crate) struct Sandboxes {
     /// consists of hashes that identify the attachment.
     attachments: HashMap<String, SandboxFile>,
     /// The sandboxes that are served, by the inode of their network namespace.
-    open: HashMap<u64, OpenSandbox>,
+    served: HashMap<u64, ServedSandbox>,
     gateways: Gateways,
     /// The previous resolver's sockets. The first [`Self::update_all`] reuses or closes them.
     inherited: InheritedSockets,
@@ -47,13 +47,13 @@ pub(crate) struct Sandboxes {
 }
 
 /// A sandbox in which queries are answered.
-struct OpenSandbox {
+struct ServedSandbox {
     file: SandboxFile,
     /// Whether the network namespace's path exists in the resolver's mount namespace. It can be missing with rootless
     /// podman, which runs each plugin call in a separate mount namespace.
     is_visible: bool,
     /// The number of consecutive scans that found no process in the sandbox.
-    abandoned: u32,
+    scans_without_process: u32,
     /// The handler that all sockets of the sandbox share.
     handler: Rc<Handler>,
     /// The resolver's listening sockets in this sandbox, by address. There are none if another DNS server occupies
@@ -72,13 +72,13 @@ impl Sandboxes {
         let upstream = Rc::default();
         let gateways = Gateways::new(&networks, &upstream);
         let attachments = HashMap::new();
-        let open = HashMap::new();
-        Self { directory, networks, upstream, attachments, open, gateways, inherited, caught_up: None }
+        let served = HashMap::new();
+        Self { directory, networks, upstream, attachments, served, gateways, inherited, caught_up: None }
     }
 
     /// Returns the descriptors of all listening DNS sockets.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let in_sandboxes = self.open.values().flat_map(|sandbox| sandbox.listeners.values());
+        let in_sandboxes = self.served.values().flat_map(|sandbox| sandbox.listeners.values());
         in_sandboxes.flat_map(Listener::descriptors).chain(self.gateways.descriptors())
     }
 
@@ -111,37 +111,40 @@ impl Sandboxes {
             Err(error) => return vec![error.to_string()],
         };
         // Skip the sandboxes that are already served: entering thousands of them would be slow.
-        let is_open = |tag: &String| self.attachments.get(tag).is_some_and(|file| self.open.contains_key(&file.inode));
+        let is_served =
+            |tag: &String| self.attachments.get(tag).is_some_and(|file| self.served.contains_key(&file.inode));
         let removed = self.attachments.keys().filter(|tag| !listed.contains(*tag));
-        let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_open(tag))).cloned().collect();
-        let failed = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
+        let tags: BTreeSet<String> = removed.chain(listed.iter().filter(|tag| !is_served(tag))).cloned().collect();
+        let errors = tags.iter().filter_map(|tag| self.update_attachment(tag, None).err()).collect();
         self.update_gateways();
         self.inherited = InheritedSockets::default();
-        failed
+        errors
     }
 
-    /// Opens or closes the sockets in the sandbox of one attachment. `peer` is the PID of the requesting plugin.
-    pub(crate) fn update(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+    /// Opens or closes the sockets in the sandbox of one attachment.
+    pub(crate) fn update(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         self.networks.expire();
-        let updated = self.update_attachment(tag, peer);
+        let updated = self.update_attachment(tag, plugin_pid);
         self.update_gateways();
         updated
     }
 
-    fn update_attachment(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+    /// Rereads an attachment's file, and updates its sandbox. `plugin_pid` is `None` unless a plugin has asked for this
+    /// very attachment.
+    fn update_attachment(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         let file = self.directory.read_sandbox(tag).map_err(|error| error.to_string())?;
-        let known = self.attachments.remove(tag);
+        let previous_file = self.attachments.remove(tag);
         // Close the old sockets only if the attachment was removed or has another namespace. Closing and reopening them
         // in the same namespace would fail, because their ports are not released immediately.
-        if let Some(known) = known
-            && file.as_ref().is_none_or(|file| !file.has_same_netns(&known))
+        if let Some(previous_file) = previous_file
+            && file.as_ref().is_none_or(|file| !file.has_same_netns(&previous_file))
         {
-            self.update_sandbox(&known, peer)?;
+            self.update_sandbox(&previous_file, plugin_pid)?;
         }
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
-        self.update_sandbox(&file, peer)?;
-        if peer.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
+        self.update_sandbox(&file, plugin_pid)?;
+        if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
     /// Removes the attachments of deleted network namespaces that had the same inode as the namespace in `file`.
@@ -155,24 +158,24 @@ impl Sandboxes {
     }
 
     /// Opens or closes the sockets in a sandbox, according to all its attachments.
-    fn update_sandbox(&mut self, file: &SandboxFile, peer: Option<i32>) -> Result<(), String> {
+    fn update_sandbox(&mut self, file: &SandboxFile, plugin_pid: Option<i32>) -> Result<(), String> {
         // Refuse `file` if the resolver has sockets in a namespace with the same inode but another netns cookie. The
         // sockets keep their namespace alive, and live namespaces never share an inode. So `file`'s namespace is gone.
-        let open = self.open.get(&file.inode);
-        if open.is_some_and(|open| !open.listeners.is_empty() && open.file.has_other_cookie(file.cookie)) {
+        let sandbox = self.served.get(&file.inode);
+        if sandbox.is_some_and(|sandbox| !sandbox.listeners.is_empty() && sandbox.file.has_other_cookie(file.cookie)) {
             return Err(format!("the network namespace {} does not exist any more", file.path));
         }
 
-        let is_same = |other: &&SandboxFile| other.has_same_netns(file);
+        let has_same_netns = |other: &&SandboxFile| other.has_same_netns(file);
         let mut networks: Vec<String> =
-            self.attachments.values().filter(is_same).map(|attachment| attachment.network.clone()).collect();
+            self.attachments.values().filter(has_same_netns).map(|attachment| attachment.network.clone()).collect();
         networks.sort();
         networks.dedup();
         if networks.is_empty() {
             // The sandbox has left its last network. Delete its DNS redirection rules if the namespace still exists.
-            if let Some(closed) = self.open.remove(&file.inode)
+            if let Some(closed) = self.served.remove(&file.inode)
                 && closed.is_redirected
-                && let Some(path) = find_netns_path(file, peer)
+                && let Some(path) = find_netns_path(file, plugin_pid)
             {
                 drop(closed.listeners);
                 closed.redirection.remove(&path)?;
@@ -180,7 +183,7 @@ impl Sandboxes {
             return Ok(());
         }
 
-        let path = find_netns_path(file, peer)
+        let path = find_netns_path(file, plugin_pid)
             .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         let redirection = Redirection {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
@@ -188,21 +191,22 @@ impl Sandboxes {
         };
         // If the resolver already has sockets in the sandbox, keep them. Otherwise try to open them below: another DNS
         // server that has occupied 127.0.0.11 may have exited by now.
-        if let Some(open) = self.open.get_mut(&file.inode).filter(|open| !open.listeners.is_empty()) {
-            open.handler.set_networks(networks);
+        if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
+            sandbox.handler.set_networks(networks);
             // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that
             // another program has deleted.
-            if open.is_redirected {
-                let sockets = open.listeners.keys().copied().collect();
-                let installed = redirection.install(&path, Some((&open.redirection, &sockets)), &mut self.inherited)?;
-                open.listen(installed)?;
+            if sandbox.is_redirected {
+                let sockets = sandbox.listeners.keys().copied().collect();
+                let installed =
+                    redirection.install(&path, Some((&sandbox.redirection, &sockets)), &mut self.inherited)?;
+                sandbox.listen(installed)?;
             }
-            open.redirection = redirection;
+            sandbox.redirection = redirection;
             return Ok(());
         }
         let handler = Handler::new(SocketLocation::Sandbox, networks, &self.networks, &self.upstream);
-        let open = OpenSandbox::open(file, &path, redirection, handler, &mut self.inherited)?;
-        self.open.insert(file.inode, open);
+        let sandbox = ServedSandbox::new(file, &path, redirection, handler, &mut self.inherited)?;
+        self.served.insert(file.inode, sandbox);
         Ok(())
     }
 
@@ -215,7 +219,7 @@ impl Sandboxes {
             return Ok(true);
         }
         // If this resolver already serves 127.0.0.11 in the sandbox, it keeps that address.
-        if self.open.get(&file.inode).is_some_and(|open| !open.redirection.has_foreign_resolver) {
+        if self.served.get(&file.inode).is_some_and(|sandbox| !sandbox.redirection.has_foreign_resolver) {
             return Ok(false);
         }
         in_sandbox(path, || detect_foreign_resolver(&self.inherited))
@@ -226,19 +230,20 @@ impl Sandboxes {
     }
 
     /// Fails unless queries from an attachment's sandbox, and queries to the gateways, reach the resolver.
-    pub(crate) fn check(&mut self, tag: &str, peer: Option<i32>) -> Result<(), String> {
+    pub(crate) fn check(&mut self, tag: &str, plugin_pid: Option<i32>) -> Result<(), String> {
         self.check_gateways()?;
         let file = self.attachments.get(tag).ok_or("cnm-resolver does not know the container; run `cnm repair`")?;
-        let open = self.open.get(&file.inode);
-        let open = open.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
-        let path = find_netns_path(file, peer)
+        let sandbox = self.served.get(&file.inode);
+        let sandbox =
+            sandbox.ok_or_else(|| format!("cnm-resolver has no socket in {}; run `cnm repair`", file.path))?;
+        let path = find_netns_path(file, plugin_pid)
             .ok_or_else(|| format!("the network namespace {} does not exist any more", file.path))?;
         // The resolver has left 127.0.0.11 to another DNS server, which may have exited since.
-        if open.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
-            return Err(format!("no DNS server answers at {RESOLVER} in {}", file.path));
+        if sandbox.redirection.has_foreign_resolver && !self.has_foreign_resolver(file, &path)? {
+            return Err(format!("no DNS server answers at {RESOLVER_ADDRESS} in {}", file.path));
         }
 
-        if open.is_redirected && !open.redirection.exists(&path)? {
+        if sandbox.is_redirected && !sandbox.redirection.exists(&path)? {
             return Err(format!("the firewall rule for DNS queries is missing in {}; run `cnm repair`", file.path));
         }
         Ok(())
@@ -251,13 +256,13 @@ impl Sandboxes {
 
     /// Returns the paths of the network namespaces that the resolver serves.
     pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
-        self.open.values().filter_map(|open| find_netns_path(&open.file, None))
+        self.served.values().filter_map(|sandbox| find_netns_path(&sandbox.file, None))
     }
 
     /// Closes the sockets in network namespaces whose path is gone. The sockets would otherwise keep these namespaces
     /// alive.
     pub(crate) fn close_deleted(&mut self) {
-        self.open.retain(|_, open| !open.is_visible || open.file.is_at(&open.file.path));
+        self.served.retain(|_, sandbox| !sandbox.is_visible || sandbox.file.is_at(&sandbox.file.path));
     }
 
     /// Closes the sockets in deleted network namespaces.
@@ -266,16 +271,17 @@ impl Sandboxes {
     /// - Otherwise, the namespace counts as deleted after several calls have found no process in it.
     pub(crate) fn close_abandoned(&mut self) {
         self.close_deleted();
-        let unseen = self.open.values_mut().filter(|open| !open.is_visible);
-        for open in unseen {
-            open.abandoned = if find_netns_path(&open.file, None).is_some() { 0 } else { open.abandoned + 1 };
+        let unseen = self.served.values_mut().filter(|sandbox| !sandbox.is_visible);
+        for sandbox in unseen {
+            sandbox.scans_without_process =
+                if find_netns_path(&sandbox.file, None).is_some() { 0 } else { sandbox.scans_without_process + 1 };
         }
-        self.open.retain(|_, open| open.abandoned < MAX_ABANDONED_SCANS);
+        self.served.retain(|_, sandbox| sandbox.scans_without_process < MAX_ABANDONED_SCANS);
     }
 }
 
-impl OpenSandbox {
-    fn open(
+impl ServedSandbox {
+    fn new(
         file: &SandboxFile,
         path: &str,
         redirection: Redirection,
@@ -284,24 +290,24 @@ impl OpenSandbox {
     ) -> Result<Self, String> {
         // `None`: this process has no earlier rules or sockets in the sandbox.
         let installed = redirection.install(path, None, inherited)?;
-        let mut open = Self {
+        let mut sandbox = Self {
             file: file.clone(),
             is_visible: file.is_at(&file.path),
-            abandoned: 0,
+            scans_without_process: 0,
             handler,
             listeners: BTreeMap::new(),
             redirection,
             is_redirected: false,
         };
-        open.listen(installed)?;
-        Ok(open)
+        sandbox.listen(installed)?;
+        Ok(sandbox)
     }
 
     /// Starts serving the newly opened sockets, and closes the sockets that are not needed any more.
-    fn listen(&mut self, Installed { needed, opened, is_redirected }: Installed) -> Result<(), String> {
+    fn listen(&mut self, Installed { needed_addresses, new_sockets, is_redirected }: Installed) -> Result<(), String> {
         self.is_redirected = is_redirected;
-        self.listeners.retain(|address, _| needed.contains(address));
-        for (address, sockets) in opened {
+        self.listeners.retain(|address, _| needed_addresses.contains(address));
+        for (address, sockets) in new_sockets {
             let listener = sockets.listen(Rc::clone(&self.handler));
             let listener =
                 listener.map_err(|error| format!("cannot use the DNS sockets in {}: {error}", self.file.path))?;
@@ -314,12 +320,12 @@ impl OpenSandbox {
 /// Returns a path that opens the network namespace that `file` describes. Tries, in this order:
 ///
 /// - `file.path`, the namespace path that the plugin has stored
-/// - the same path in the mount namespace of the process `peer`
+/// - the same path in the mount namespace of the process `plugin_pid`
 /// - `/proc/PID/ns/net` of all processes
-fn find_netns_path(file: &SandboxFile, peer: Option<i32>) -> Option<String> {
-    let at_peer = peer.map(|process| format!("/proc/{process}/root{}", file.path));
-    let known = std::iter::once(file.path.clone()).chain(at_peer).find(|path| file.is_at(path));
-    let path = known.or_else(|| {
+fn find_netns_path(file: &SandboxFile, plugin_pid: Option<i32>) -> Option<String> {
+    let in_plugin_mounts = plugin_pid.map(|process| format!("/proc/{process}/root{}", file.path));
+    let saved_path = std::iter::once(file.path.clone()).chain(in_plugin_mounts).find(|path| file.is_at(path));
+    let path = saved_path.or_else(|| {
         let processes = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
         processes.map(|process| format!("/proc/{process}/ns/net")).find(|path| file.is_at(path))
     })?;

@@ -25,7 +25,7 @@ use crate::handler::Handler;
 use crate::inherited_sockets::InheritedSockets;
 use crate::listener::Sockets;
 use crate::redirection::delete_rules;
-use crate::upstream::PORT;
+use crate::upstream::DNS_PORT;
 
 /// How long the running resolver may need for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ fn find_0_1_0(directory: &Directory) -> Option<RunningProcess> {
 
 /// Responds to the queries that are queued in 0.1.0's sockets on port 53 of a gateway, and then closes these sockets.
 pub(crate) fn drain_port_53(gateway: IpAddr, inherited: &mut InheritedSockets, handler: impl FnOnce() -> Rc<Handler>) {
-    let address = (gateway, PORT).into();
+    let address = (gateway, DNS_PORT).into();
     if inherited.has_socket_at(address) {
         let listener = Sockets::bind(address, inherited).and_then(|sockets| sockets.listen(handler()));
         spawn_local(async move {

@@ -22,7 +22,7 @@ use crate::message::{Query, Transport};
 use crate::networks::FileVersion;
 
 /// The standard DNS port.
-pub(crate) const PORT: u16 = 53;
+pub(crate) const DNS_PORT: u16 = 53;
 /// How long to wait for a UDP response before the query is sent again.
 const RETRANSMISSION: Duration = Duration::from_secs(2);
 /// The minimum receive buffer for a UDP response, in bytes. Some servers exceed the size that the query advertises.
@@ -76,7 +76,7 @@ impl Upstream {
             *known_version = version;
             *servers = ResolvConf::read().nameservers.iter().filter_map(|text| parse_server(text)).collect();
         }
-        if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { servers.clone() }
+        if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, DNS_PORT).into()] } else { servers.clone() }
     }
 
     /// Detects a forwarding loop: whether `query`, which has arrived from `peer`, is one of the resolver's own
@@ -159,9 +159,9 @@ impl Origin {
                 Err(io::Error::other("the server is queried from the sandbox instead"))
             }
             Self::Host | Self::HostFallback(_) => connect(server, transport),
-            Self::Sandbox(listening) => {
-                let listening = listening.upgrade().ok_or(io::ErrorKind::NotFound)?;
-                linux::run_in_netns_of(listening.as_fd(), || connect(server, transport))?
+            Self::Sandbox(listening_socket) => {
+                let listening_socket = listening_socket.upgrade().ok_or(io::ErrorKind::NotFound)?;
+                linux::run_in_netns_of(listening_socket.as_fd(), || connect(server, transport))?
             }
         }
     }
@@ -181,10 +181,10 @@ fn connect(server: SocketAddr, transport: Transport) -> io::Result<OwnedFd> {
 /// Parses an address like `192.0.2.53`, or `fe80::1%eth0` with the interface by which it is reached.
 fn parse_server(text: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
+        return Some(SocketAddr::new(text.parse().ok()?, DNS_PORT));
     };
     let scope = interface.parse().ok().or_else(|| if_nametoindex(interface).ok())?;
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
+    Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, scope).into())
 }
 
 #[cfg(test)]

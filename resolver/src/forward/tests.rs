@@ -99,7 +99,7 @@ async fn a_server_that_works_again_is_first_again_even_if_it_is_slower() {
         assert_eq!(servers.ask([Dead, Responds(NOERROR, 1)]).await, (Some(2), 10));
         sleep(TIMEOUT * 2).await;
         assert_eq!(servers.ask(both).await, (Some(2), 0));
-        sleep(NEXT_SERVER).await;
+        sleep(NEXT_SERVER_DELAY).await;
         assert_eq!(servers.ask(both).await, (Some(1), 3));
     };
     LocalSet::new().run_until(test).await;
