@@ -22,7 +22,7 @@ use crate::sandbox_file::SandboxFile;
 const ROOT: &str = "/run/cnm-dns";
 /// The file name suffix that marks an internal network. If a container is only in internal networks, the host does not
 /// forward the container's DNS queries to upstream servers.
-const INTERNAL: &str = "%int";
+const INTERNAL_SUFFIX: &str = "%int";
 /// COMPAT(0.1.0-beta): the PID file that aardvark-dns, the DNS server of that release, writes to the directory of the
 /// network files.
 pub(crate) const AARDVARK_PID_FILE: &str = "aardvark.pid";
@@ -120,13 +120,13 @@ impl Directory {
     /// internal network.
     #[must_use]
     pub fn network_paths(&self, name: &str) -> [PathBuf; 2] {
-        [self.networks().join(name), self.networks().join(name.to_owned() + INTERNAL)]
+        [self.networks().join(name), self.networks().join(name.to_owned() + INTERNAL_SUFFIX)]
     }
 
     /// Returns the file names of all networks with containers on this host, without the suffix `%int` of internal
     /// networks.
     pub fn list_networks(&self) -> Result<Vec<String>, KernelError> {
-        let name = |file: String| file.strip_suffix(INTERNAL).map(str::to_owned).unwrap_or(file);
+        let name = |file: String| file.strip_suffix(INTERNAL_SUFFIX).map(str::to_owned).unwrap_or(file);
         Ok(list(&self.networks())?.into_iter().filter(|file| file != AARDVARK_PID_FILE).map(name).collect())
     }
 
@@ -182,16 +182,19 @@ impl Directory {
         remove(&self.domains().join(file_name(network)))
     }
 
-    /// Returns the path of a network's file. `suffix` is [`INTERNAL`] or empty.
+    /// Returns the path of a network's file. `suffix` is [`INTERNAL_SUFFIX`] or empty.
     fn network_path(&self, network: &str, suffix: &str) -> PathBuf {
         self.networks().join(file_name(network) + suffix)
     }
 
     /// Reads the file of a network. `None` if it does not exist.
     pub(crate) fn read(&self, network: &str) -> Result<Option<StoredNetwork>, KernelError> {
-        for suffix in ["", INTERNAL] {
+        for suffix in ["", INTERNAL_SUFFIX] {
             if let Some(text) = read(&self.network_path(network, suffix))? {
-                return Ok(Some(StoredNetwork { file: NetworkFile::parse(&text), internal: suffix == INTERNAL }));
+                return Ok(Some(StoredNetwork {
+                    file: NetworkFile::parse(&text),
+                    internal: suffix == INTERNAL_SUFFIX,
+                }));
             }
         }
         Ok(None)
@@ -199,20 +202,20 @@ impl Directory {
 
     /// Writes the file of a network, or deletes it if no container on this host needs it.
     pub(crate) fn write(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
-        let suffix = if content.internal { INTERNAL } else { "" };
+        let suffix = if content.internal { INTERNAL_SUFFIX } else { "" };
         let path = self.network_path(network, suffix);
         if content.file.is_unused() {
             remove(&path)?;
         } else {
             replace(&path, &self.temporary(), &content.file.to_string())?;
         }
-        self.remove_other_kind(network, content)
+        self.remove_stale_network_file(network, content)
     }
 
     /// Deletes the stale file that remains when a network's option `internal` changes. The file name depends on that
     /// option: `NAME%int` for an internal network, and `NAME` otherwise.
-    pub(crate) fn remove_other_kind(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
-        let other_suffix = if content.internal { "" } else { INTERNAL };
+    pub(crate) fn remove_stale_network_file(&self, network: &str, content: &StoredNetwork) -> Result<(), KernelError> {
+        let other_suffix = if content.internal { "" } else { INTERNAL_SUFFIX };
         remove(&self.network_path(network, other_suffix))
     }
 
@@ -232,11 +235,11 @@ impl Directory {
     pub fn remote_lines(&self, network: &str) -> String {
         let files = self.remote_hosts(network).unwrap_or_default();
         // Skip a file that was deleted after the directory was listed.
-        files.iter().filter_map(|host| read(&self.host(network, *host)).ok().flatten()).collect()
+        files.iter().filter_map(|host| read(&self.host_path(network, *host)).ok().flatten()).collect()
     }
 
     /// Returns the path of the file that lists a network's containers on one remote host.
-    pub(crate) fn host(&self, network: &str, host: IpAddr) -> PathBuf {
+    pub(crate) fn host_path(&self, network: &str, host: IpAddr) -> PathBuf {
         self.hosts_of(&file_name(network)).join(host.to_string())
     }
 
@@ -247,7 +250,7 @@ impl Directory {
 
     /// Writes the file with a remote host's containers. Deletes the file if `text` is empty.
     pub(crate) fn write_host(&self, network: &str, host: IpAddr, text: &str) -> Result<(), KernelError> {
-        let path = self.host(network, host);
+        let path = self.host_path(network, host);
         if text.is_empty() {
             return remove(&path);
         }

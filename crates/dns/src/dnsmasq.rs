@@ -15,7 +15,7 @@ use system::running::{RunningProcess, Signal};
 
 /// Returns the directory in which podman's `dnsname` keeps a network's files, or `None` if that plugin does not serve
 /// the network.
-fn directory(network: &str) -> Option<PathBuf> {
+fn find_directory(network: &str) -> Option<PathBuf> {
     let rootless = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     let roots = rootless.into_iter().chain([PathBuf::from("/run")]);
     roots
@@ -24,15 +24,15 @@ fn directory(network: &str) -> Option<PathBuf> {
 }
 
 /// Returns the lines of dnsmasq's hosts file for a network. Each line has a container's address and names.
-pub(crate) fn names(network: &str) -> Vec<String> {
-    let text = directory(network).and_then(|directory| fs::read_to_string(directory.join("addnhosts")).ok());
+pub(crate) fn read_hosts_lines(network: &str) -> Vec<String> {
+    let text = find_directory(network).and_then(|directory| fs::read_to_string(directory.join("addnhosts")).ok());
     text.unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 /// Whether a running `dnsmasq` has the names of the container with these addresses.
 pub(crate) fn serves(network: &str, addresses: &[IpAddr]) -> bool {
-    directory(network).is_some_and(|directory| matches!(process(&directory), Ok(Some(_))))
-        && names(network).iter().any(|line| has_address(line, addresses))
+    find_directory(network).is_some_and(|directory| matches!(find_process(&directory), Ok(Some(_))))
+        && read_hosts_lines(network).iter().any(|line| has_address(line, addresses))
 }
 
 fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
@@ -41,9 +41,9 @@ fn has_address(line: &str, addresses: &[IpAddr]) -> bool {
 
 /// Ends the `dnsmasq` of a network, and removes its files.
 pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
-    let Some(directory) = directory(network) else { return Ok(()) };
+    let Some(directory) = find_directory(network) else { return Ok(()) };
     let failed = |error| KernelError::io(format!("stop the dnsmasq of {}", directory.display()), &error);
-    if let Some(process) = process(&directory).map_err(failed)? {
+    if let Some(process) = find_process(&directory).map_err(failed)? {
         process.end(Signal::SIGKILL).map_err(failed)?;
     }
     fs::remove_dir_all(&directory).map_err(failed)
@@ -51,8 +51,8 @@ pub(crate) fn stop(network: &str) -> Result<(), KernelError> {
 
 /// Removes a container's names from dnsmasq's hosts file. Stops dnsmasq if no container is left.
 pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelError> {
-    let Some(directory) = directory(network) else { return Ok(()) };
-    let mut lines = names(network);
+    let Some(directory) = find_directory(network) else { return Ok(()) };
+    let mut lines = read_hosts_lines(network);
     lines.retain(|line| !has_address(line, addresses));
     if lines.is_empty() {
         return stop(network);
@@ -60,7 +60,7 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
 
     let failed = |error| KernelError::io(format!("change the names in {}", directory.display()), &error);
     fs::write(directory.join("addnhosts"), lines.join("\n") + "\n").map_err(failed)?;
-    if let Some(process) = process(&directory).map_err(failed)? {
+    if let Some(process) = find_process(&directory).map_err(failed)? {
         // SIGHUP makes dnsmasq read its hosts file again.
         process.signal(Signal::SIGHUP).map_err(failed)?;
     }
@@ -68,7 +68,7 @@ pub(crate) fn remove(network: &str, addresses: &[IpAddr]) -> Result<(), KernelEr
 }
 
 /// Returns the dnsmasq process in the PID file, or `None` if it has exited or another process has reused the PID.
-fn process(directory: &Path) -> io::Result<Option<RunningProcess>> {
+fn find_process(directory: &Path) -> io::Result<Option<RunningProcess>> {
     let id = fs::read_to_string(directory.join("pidfile"))?.trim().parse();
     // Recognise dnsmasq by the arguments with which podman's plugin starts it.
     let configuration = format!("--conf-file={}", directory.join("dnsmasq.conf").display());

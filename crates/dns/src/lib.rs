@@ -45,15 +45,15 @@ pub struct HostDns {
     netns_cookie: Option<u64>,
     /// Whether a namespace path that ADD has saved takes precedence over `sandbox`. True for a CHECK or REPAIR that
     /// examines only the host, and skips the container's network namespace.
-    keeps_sandbox: bool,
+    prefers_saved_path: bool,
 }
 
 impl HostDns {
     /// Creates the handle for one plugin call. `sandbox` is the path of the container's network namespace. With
-    /// `keeps_sandbox`, a path saved by an earlier ADD takes precedence over `sandbox`.
+    /// `prefers_saved_path`, a path saved by an earlier ADD takes precedence over `sandbox`.
     #[must_use]
-    pub fn new(sandbox: Option<&str>, keeps_sandbox: bool) -> Self {
-        Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, keeps_sandbox }
+    pub fn new(sandbox: Option<&str>, prefers_saved_path: bool) -> Self {
+        Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, prefers_saved_path }
     }
 }
 
@@ -71,7 +71,7 @@ impl DnsServer for HostDns {
         let directory = Directory::lock()?;
         let mut file = directory.read(name)?.map(|network| network.file).unwrap_or_default();
         // Take over the names from podman's dnsmasq, which is stopped below.
-        dnsmasq::names(name).iter().for_each(|line| file.add_foreign(line));
+        dnsmasq::read_hosts_lines(name).iter().for_each(|line| file.import_hosts_line(line));
         file.set(entry);
         directory.write_domain(name, entry.domain.as_deref())?;
         directory.write(name, &StoredNetwork { file, internal: entry.internal })?;
@@ -84,7 +84,7 @@ impl DnsServer for HostDns {
             // Keep the path that ADD has saved if it leads to the same namespace. A repair may pass `/proc/PID/ns/net`,
             // which becomes invalid if that process exits before the container.
             let sandbox = match directory.read_sandbox(&tag)? {
-                Some(saved) if self.keeps_sandbox => saved,
+                Some(saved) if self.prefers_saved_path => saved,
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
@@ -130,16 +130,18 @@ impl DnsServer for HostDns {
     fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) -> Result<(), KernelError> {
         let tag = owner.tag().to_string();
         dnsmasq::remove(&owner.network, addresses)?;
-        let find = |directory: &Directory| Ok(if directory.has_sandbox(&tag) { vec![tag] } else { Vec::new() });
-        remove_entries(&owner.network, |file| file.remove(owner, addresses), find)
+        let find_sandboxes =
+            |directory: &Directory| Ok(if directory.has_sandbox(&tag) { vec![tag] } else { Vec::new() });
+        remove_entries(&owner.network, |file| file.remove(owner, addresses), find_sandboxes)
     }
 
     fn remove_invalid(&mut self, network: &str, valid: &[Owner]) -> Result<(), KernelError> {
         let tags: Vec<String> = valid.iter().map(|owner| owner.tag().to_string()).collect();
         let hash = OwnerTag::network_hash(network);
         let is_invalid = |tag: &String| tag.starts_with(&hash) && !tags.contains(tag);
-        let find = |directory: &Directory| Ok(directory.list_sandboxes()?.into_iter().filter(is_invalid).collect());
-        remove_entries(network, |file| file.retain(valid), find)
+        let find_sandboxes =
+            |directory: &Directory| Ok(directory.list_sandboxes()?.into_iter().filter(is_invalid).collect());
+        remove_entries(network, |file| file.retain(valid), find_sandboxes)
     }
 }
 
@@ -222,7 +224,7 @@ fn remove_entries(
         if network.file == before && !before.is_unused() {
             // Do not rewrite an unchanged file: the resolver would read all networks again. Only delete the network's
             // old file, which can remain under another name after the option `internal` has changed.
-            directory.remove_other_kind(name, network)?;
+            directory.remove_stale_network_file(name, network)?;
         } else {
             directory.write(name, network)?;
         }
@@ -238,8 +240,8 @@ fn remove_entries(
         requests.push(format!("update {tag}"));
     }
 
-    let is_last = is_unused && directory.list_networks()?.is_empty();
-    if is_last {
+    let was_last_container = is_unused && directory.list_networks()?.is_empty();
+    if was_last_container {
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
     } else {
@@ -253,5 +255,5 @@ fn remove_entries(
     }
     // A running resolver deletes its DNS redirection rules for the gateways itself. A killed resolver cannot, so delete
     // the rules here when the last container is gone.
-    if is_last && !is_running { GatewayRedirection::delete() } else { Ok(()) }
+    if was_last_container && !is_running { GatewayRedirection::delete() } else { Ok(()) }
 }

@@ -21,12 +21,12 @@ use std::time::Duration;
 use model::{DnsEntry, Owner, is_domain_name};
 
 /// The prefix that marks the id of a remote container. A real container id cannot begin with this character.
-const REMOTE: char = '@';
+const REMOTE_PREFIX: char = '@';
 /// Separates the id of a remote container from the round-trip time to its host, in microseconds.
-const ROUND_TRIP: char = '+';
+const ROUND_TRIP_SEPARATOR: char = '+';
 /// The placeholder in a line that was imported from podman's own `dnsname` plugin. That plugin stores only addresses
 /// and names, so the placeholder stands in for the container id and for the hash that identifies the attachment.
-const FOREIGN: &str = "-";
+const IMPORTED_ID: &str = "-";
 
 /// A container on another host of an overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,9 +52,9 @@ impl RemoteEntry {
             return None;
         }
 
-        let mut id = format!("{REMOTE}{}/{}", self.host, self.id);
+        let mut id = format!("{REMOTE_PREFIX}{}/{}", self.host, self.id);
         if !self.round_trip.is_zero() {
-            id += &format!("{ROUND_TRIP}{}", self.round_trip.as_micros());
+            id += &format!("{ROUND_TRIP_SEPARATOR}{}", self.round_trip.as_micros());
         }
         Some(line(&id, &self.addresses, &names))
     }
@@ -67,7 +67,7 @@ fn is_container_id(text: &str) -> bool {
 
 /// Returns the host's tunnel address from the line of a remote container.
 pub(crate) fn host_of(line: &str) -> Option<IpAddr> {
-    line.strip_prefix(REMOTE)?.split_once('/')?.0.parse().ok()
+    line.strip_prefix(REMOTE_PREFIX)?.split_once('/')?.0.parse().ok()
 }
 
 /// A container, parsed from one line of a network's file.
@@ -87,18 +87,21 @@ impl Container {
     /// Parses a container's line, and ignores invalid fields.
     #[must_use]
     pub fn parse(line: &str) -> Self {
-        let is_local = !line.starts_with(REMOTE);
+        let is_local = !line.starts_with(REMOTE_PREFIX);
         let mut fields = line.split(' ');
-        let micros = fields.next().and_then(|id| id.split_once(ROUND_TRIP)?.1.parse().ok());
+        let micros = fields.next().and_then(|id| id.split_once(ROUND_TRIP_SEPARATOR)?.1.parse().ok());
         let v4 = fields.next().unwrap_or_default();
         let v6 = fields.next().unwrap_or_default();
         let names = fields.next().unwrap_or_default();
 
         // A local container's list of names ends with a hash that identifies the attachment (its tag). The tag is not a
         // DNS name, so omit it.
-        let is_name = |name: &&str| !(name.is_empty() || is_local && *name == tag_of(line));
+        let is_name = |name: &&str| {
+            let is_tag = is_local && *name == tag_of(line);
+            !name.is_empty() && !is_tag
+        };
         Self {
-            addresses: addresses(v4).chain(addresses(v6)).collect(),
+            addresses: parse_addresses(v4).chain(parse_addresses(v6)).collect(),
             names: names.split(',').filter(is_name).map(str::to_owned).collect(),
             is_local,
             round_trip: Duration::from_micros(micros.unwrap_or_default()),
@@ -129,8 +132,8 @@ impl NetworkFile {
         let mut lines = text.lines();
         let first = lines.next().unwrap_or_default();
         let (servers, forward) = first.split_once(' ').unwrap_or((first, ""));
-        let (remote, local) = lines.map(str::to_owned).partition(|line| line.starts_with(REMOTE));
-        Self { servers: addresses(servers).collect(), forward: addresses(forward).collect(), local, remote }
+        let (remote, local) = lines.map(str::to_owned).partition(|line| line.starts_with(REMOTE_PREFIX));
+        Self { servers: parse_addresses(servers).collect(), forward: parse_addresses(forward).collect(), local, remote }
     }
 
     /// Returns the network's local and remote containers.
@@ -139,12 +142,13 @@ impl NetworkFile {
     }
 
     /// Adds a container that podman's own `dnsname` plugin has connected. `hosts` is a line like in `/etc/hosts`.
-    pub(crate) fn add_foreign(&mut self, hosts: &str) {
+    pub(crate) fn import_hosts_line(&mut self, hosts: &str) {
         let mut words = hosts.split_whitespace();
         let Some(address) = words.next().and_then(|word| word.parse().ok()) else { return };
-        let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([FOREIGN]).collect();
-        let line = line(FOREIGN, &[address], &names);
-        // The last item of `names` is always the placeholder `FOREIGN`, so a single item means that no name is valid.
+        let names: Vec<&str> = words.filter(|name| is_domain_name(name)).chain([IMPORTED_ID]).collect();
+        let line = line(IMPORTED_ID, &[address], &names);
+        // The last item of `names` is always the placeholder `IMPORTED_ID`, so a single item means that no name is
+        // valid.
         if names.len() > 1 && !self.local.contains(&line) {
             self.local.push(line);
         }
@@ -197,7 +201,7 @@ impl NetworkFile {
             let address_fields = line.split(' ').skip(1).take(2);
             address_fields.filter_map(|ip| ip.parse().ok()).any(|ip| addresses.contains(&ip))
         };
-        self.local.retain(|line| tag_of(line) != tag && !(tag_of(line) == FOREIGN && has_address(line)));
+        self.local.retain(|line| tag_of(line) != tag && !(tag_of(line) == IMPORTED_ID && has_address(line)));
     }
 
     /// Removes the entries of all attachments except the `valid` ones.
@@ -206,7 +210,7 @@ impl NetworkFile {
         if !valid.is_empty() {
             // Keep the entries that were imported from podman's `dnsname`. They do not say which attachment they belong
             // to, so any valid attachment may still need them.
-            tags.insert(FOREIGN.to_owned());
+            tags.insert(IMPORTED_ID.to_owned());
         }
         self.local.retain(|line| tags.contains(tag_of(line)));
     }
@@ -251,7 +255,7 @@ fn line(id: &str, addresses: &[IpAddr], names: &[&str]) -> String {
 }
 
 /// Parses a comma-separated list of addresses, and skips invalid items.
-fn addresses(list: &str) -> impl Iterator<Item = IpAddr> {
+fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
     list.split(',').filter_map(|ip| ip.parse().ok())
 }
 
@@ -298,8 +302,8 @@ mod tests {
     #[test]
     fn del_removes_the_entries_of_dnsmasq_for_both_families() {
         let mut file = NetworkFile::default();
-        file.add_foreign("10.1.0.2 db");
-        file.add_foreign("fd00::2 db");
+        file.import_hosts_line("10.1.0.2 db");
+        file.import_hosts_line("fd00::2 db");
         let DnsEntry { owner, addresses, .. } = entry("c0ffee", "eth0", &["10.1.0.2", "fd00::2"]);
         file.remove(&owner, &addresses[..1]);
         assert!(!file.is_unused());
@@ -356,7 +360,7 @@ mod tests {
     fn containers_of_another_plugin_are_known_by_their_address() {
         let mut file = NetworkFile::default();
         for line in ["10.1.0.2\tone\tdb", "10.1.0.3 two", "10.1.0.3 two", "x y", "10.1.0.4", ""] {
-            file.add_foreign(line);
+            file.import_hosts_line(line);
         }
         assert_eq!(file.to_string(), "\n- 10.1.0.2  one,db,-\n- 10.1.0.3  two,-\n");
         assert_eq!(file.containers().next().unwrap().names, ["one", "db"]);

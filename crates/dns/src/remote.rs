@@ -23,24 +23,27 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Writes `entries` as a network's remote containers. `keeps` gets each host's tunnel address, and returns whether
-    /// that host's old entries stay as well.
+    /// Writes `entries` as a network's remote containers. `keeps_old_entries` gets each host's tunnel address, and
+    /// returns whether that host's old entries stay as well.
     pub fn set_remote(
         &self,
         network: &str,
         entries: &[RemoteEntry],
-        keeps: impl Fn(IpAddr) -> bool,
+        keeps_old_entries: impl Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
         let mut hosts = BTreeMap::new();
         for host in self.remote_hosts(network)? {
-            hosts.insert(host, if keeps(host) { self.read_host(network, host)? } else { HostEntries::new() });
+            hosts.insert(
+                host,
+                if keeps_old_entries(host) { self.read_host(network, host)? } else { HostEntries::new() },
+            );
         }
         for entry in entries {
-            hosts.entry(entry.host).or_default().extend(line_of(entry));
+            hosts.entry(entry.host).or_default().extend(format_entry(entry));
         }
         for (host, lines) in hosts {
             if self.read_host(network, host)? != lines {
-                self.write_host(network, host, &text_of(&lines))?;
+                self.write_host(network, host, &format_entries(&lines))?;
             }
         }
         // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's main file.
@@ -51,20 +54,20 @@ impl Directory {
     pub fn change_remote(&self, network: &str, old: &[RemoteEntry], new: &[RemoteEntry]) -> Result<(), KernelError> {
         let hosts: BTreeSet<IpAddr> = old.iter().chain(new).map(|entry| entry.host).collect();
         // Write the hosts with new entries first, so that a container that moves between hosts resolves at all times.
-        let (first, last): (Vec<_>, Vec<_>) =
+        let (with_new_entries, with_removals_only): (Vec<_>, Vec<_>) =
             hosts.into_iter().partition(|host| new.iter().any(|entry| entry.host == *host));
-        for host in first.into_iter().chain(last) {
+        for host in with_new_entries.into_iter().chain(with_removals_only) {
             let lines = |entries: &[RemoteEntry]| -> HostEntries {
-                entries.iter().filter(|entry| entry.host == host).filter_map(line_of).collect()
+                entries.iter().filter(|entry| entry.host == host).filter_map(format_entry).collect()
             };
             let old = lines(old);
             let new = lines(new);
             let is_kept = |line: &&str| {
                 line.rsplit_once(' ').is_some_and(|(key, _)| !old.contains_key(key) && !new.contains_key(key))
             };
-            let before = read(&self.host(network, host))?.unwrap_or_default();
-            let mut text: String = before.split_inclusive('\n').filter(is_kept).collect();
-            text.push_str(&text_of(&new));
+            let old_text = read(&self.host_path(network, host))?.unwrap_or_default();
+            let mut text: String = old_text.split_inclusive('\n').filter(is_kept).collect();
+            text.push_str(&format_entries(&new));
             self.write_host(network, host, &text)?;
         }
         // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, needs copies of the remote entries in the
@@ -88,18 +91,18 @@ impl Directory {
     }
 
     fn read_host(&self, network: &str, host: IpAddr) -> Result<HostEntries, KernelError> {
-        let text = read(&self.host(network, host))?.unwrap_or_default();
+        let text = read(&self.host_path(network, host))?.unwrap_or_default();
         Ok(text.lines().filter_map(key_and_names).collect())
     }
 }
 
-fn text_of(lines: &HostEntries) -> String {
+fn format_entries(lines: &HostEntries) -> String {
     lines.iter().map(|(key, names)| format!("{key} {names}\n")).collect()
 }
 
 /// Formats a remote container's DNS entry as two strings: its id and addresses, and its names. Returns `None` if the
 /// entry is invalid.
-fn line_of(entry: &RemoteEntry) -> Option<(String, String)> {
+fn format_entry(entry: &RemoteEntry) -> Option<(String, String)> {
     key_and_names(&entry.line()?)
 }
 

@@ -40,12 +40,12 @@ pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> 
 }
 
 /// Returns the path of aardvark-dns's lock file, which contains its process id.
-fn lock_file(directory: &Directory) -> PathBuf {
+fn aardvark_lock_file(directory: &Directory) -> PathBuf {
     directory.path().join("server.lock")
 }
 
 /// Finds the aardvark-dns processes that serve cnm's network files.
-fn processes(directory: &Directory) -> Result<Vec<RunningProcess>, KernelError> {
+fn find_aardvark_processes(directory: &Directory) -> Result<Vec<RunningProcess>, KernelError> {
     let networks = directory.networks();
     find_by_arguments(&["--config", &networks.to_string_lossy()])
         .map_err(|error| KernelError::io("look for aardvark-dns", &error))
@@ -53,7 +53,7 @@ fn processes(directory: &Directory) -> Result<Vec<RunningProcess>, KernelError> 
 
 /// Whether aardvark-dns is running.
 pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelError> {
-    Ok(lock_file(directory).exists() && !processes(directory)?.is_empty())
+    Ok(aardvark_lock_file(directory).exists() && !find_aardvark_processes(directory)?.is_empty())
 }
 
 /// Updates the remote containers in the network file, for aardvark-dns (the DNS server of cnm 0.1.0-beta).
@@ -75,21 +75,21 @@ pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> 
 
 /// Makes aardvark-dns read its files again.
 pub(crate) fn reload_aardvark(directory: &Directory) -> Result<(), KernelError> {
-    if !lock_file(directory).exists() {
+    if !aardvark_lock_file(directory).exists() {
         return Ok(());
     }
     let failed = |error| KernelError::io("send SIGHUP to aardvark-dns", &error);
-    processes(directory)?.iter().try_for_each(|process| process.signal(Signal::SIGHUP)).map_err(failed)
+    find_aardvark_processes(directory)?.iter().try_for_each(|process| process.signal(Signal::SIGHUP)).map_err(failed)
 }
 
 /// Ends aardvark-dns and removes its files.
 pub(crate) fn stop_aardvark(directory: &Directory) -> Result<(), KernelError> {
-    let lock = lock_file(directory);
+    let lock = aardvark_lock_file(directory);
     if !lock.exists() {
         return Ok(());
     }
     let failed = |error| KernelError::io("stop aardvark-dns", &error);
-    processes(directory)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
+    find_aardvark_processes(directory)?.iter().try_for_each(|process| process.end(Signal::SIGKILL)).map_err(failed)?;
     remove(&directory.networks().join(AARDVARK_PID_FILE))?;
     // Remove the lock file last: if this process is killed earlier, the next call repeats the clean-up.
     remove(&lock)
