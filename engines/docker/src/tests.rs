@@ -24,7 +24,7 @@ fn a_call_of_docker_is_read() {
 
 #[test]
 fn a_call_that_docker_repeats_without_arguments_is_refused() {
-    let error = super::answer(&Runtime::from_environment(), "NetworkDriver.Join", &Value::Null).unwrap_err();
+    let error = super::handle_call(&Runtime::from_environment(), "NetworkDriver.Join", &Value::Null).unwrap_err();
     assert_eq!(error.to_string(), "cnm-overlay was interrupted; try again");
 }
 

@@ -19,7 +19,8 @@ pub(crate) const fn not_found_code(command: Command) -> Code {
 /// Returns the error for an underlay interface or address that this host does not have.
 pub(crate) fn not_found(command: Command, text: &str) -> Error {
     Error::new(not_found_code(command), text).with_details(
-        "set underlay to the interface or address by which the other hosts reach this one; `ip address show` lists them",
+        "set underlay to the interface or address by which the other hosts reach this one; `ip address show` \
+         lists them",
     )
 }
 
