@@ -211,9 +211,9 @@ mod tests {
             let second = arena.alloc_zeroed(layout(64, 8));
             assert_eq!(second, first);
             assert!(zero(second, 64));
-            let new_end = arena.realloc(second, layout(64, 8), 96);
-            new_end.write_bytes(9, 96);
-            arena.dealloc(new_end, layout(96, 8));
+            let grown = arena.realloc(second, layout(64, 8), 96);
+            grown.write_bytes(9, 96);
+            arena.dealloc(grown, layout(96, 8));
             let third = arena.alloc_zeroed(layout(128, 8));
             assert_eq!(third, first);
             assert!(zero(third, 128));

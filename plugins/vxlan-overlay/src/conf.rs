@@ -316,10 +316,11 @@ fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Br
 
 /// Refuses the keys of the plugin `bridge` that an overlay does not support.
 fn refuse_bridge_only_keys(conf: &Node<'_>) -> Result<(), Error> {
-    for key in ["vlan", "vlanTrunk", "promiscMode"] {
+    const NO_VLANS: &str = "an overlay has no VLANs; use another vni instead";
+    for (key, advice) in [("vlan", NO_VLANS), ("vlanTrunk", NO_VLANS), ("promiscMode", "remove the key")] {
         if conf.get(key)?.is_some() {
             let error = Error { code: Code::UnsupportedField, ..conf.key_error(key, "is for bridge networks only") };
-            return Err(error.with_details("an overlay has no VLANs; use another vni instead"));
+            return Err(error.with_details(advice));
         }
     }
     Ok(())

@@ -201,11 +201,18 @@ impl<'a> Pruner<'a> {
                 ));
                 continue;
             }
-            let Ok(Some(mut request)) = gc_or_status_request(runtime, network, plugin) else {
-                let reason =
-                    "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
-                notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
-                continue;
+            let mut request = match gc_or_status_request(runtime, network, plugin) {
+                Ok(Some(request)) => request,
+                Ok(None) => {
+                    let reason =
+                        "that needs plugins for CNI 1.1.0, and \"1.1.0\" in the network's cniVersion or cniVersions";
+                    notes.push(format!("{plugin_name} has not cleaned up: {reason}"));
+                    continue;
+                }
+                Err(error) => {
+                    notes.push(format!("{plugin_name} has not cleaned up: {error}"));
+                    continue;
+                }
             };
             // The CNI specification defines `cni.dev/valid-attachments`. Go's libcni also sends the list as
             // `cni.dev/attachments` since version 1.2.3, so send both keys.

@@ -162,6 +162,8 @@ pub fn name_in_use(network: &NetworkConfig) -> Error {
         "it exists on every host; choose another name".to_owned()
     } else if network.metadata.origin == Origin::Docker {
         format!("it belongs to Docker: use it as it is, or remove it with `docker network rm {name}`")
+    } else if network.metadata.origin == Origin::Podman {
+        format!("it belongs to podman: choose another name, or remove it with `podman network rm {name}`")
     } else {
         format!("choose another name, or remove it with `cnm network rm {name}`; its file is {}", file.display())
     };
