@@ -25,7 +25,7 @@ impl Chained for Firewall {
 firewall: accepts the forwarded traffic of a container, and of its published ports, where other firewall rules of the host
 would drop it. Can isolate networks from each other. List it after the plugin that attaches the container.
 Keys:
-  backend                 nftables, iptables or firewalld; default: firewalld if it runs, else nftables, else iptables
+  backend                 nftables, iptables or firewalld; default: nftables if the kernel has it, else iptables
   acceptPublishedPorts    whether published ports are opened through another firewall's default of drop;
                           default: the same key in /etc/cni/cnm-firewall.json, else true unless ufw is active
   ingressPolicy           open (default)
