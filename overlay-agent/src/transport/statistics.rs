@@ -9,6 +9,9 @@ use tokio::time::Instant;
 /// The maximum number of remembered senders. The limit bounds the memory, because source addresses can be spoofed.
 const MAX_SENDERS: usize = 1000;
 
+/// How long a sender is reported after its last refused datagram.
+const REPORT_TIME: Duration = Duration::from_secs(10);
+
 /// Why a datagram was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rejection {
@@ -37,8 +40,9 @@ pub(crate) struct Statistics {
     pub(crate) received: u64,
     /// Number of refused datagrams, by reason.
     pub(crate) rejected: BTreeMap<Rejection, u64>,
-    /// The time of the last refused datagram, by sender and reason. Only the first `MAX_SENDERS` pairs are listed.
+    /// The time of the last refused datagram, by sender and reason. Has at most `MAX_SENDERS` entries.
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
+    senders_pruned_at: Option<Instant>,
     /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
     /// The source addresses that other hosts see instead of this host's address. Empty unless this host is behind NAT.
@@ -53,6 +57,11 @@ pub(crate) struct Statistics {
 impl Statistics {
     pub(super) fn reject(&mut self, sender: IpAddr, rejection: Rejection) {
         *self.rejected.entry(rejection).or_default() += 1;
+        // Forget past senders only now and then, so that a flood of datagrams stays cheap to refuse.
+        if self.senders_pruned_at.is_none_or(|time| time.elapsed() >= REPORT_TIME) {
+            self.senders.retain(|_, time| time.elapsed() < REPORT_TIME);
+            self.senders_pruned_at = Some(Instant::now());
+        }
         if self.senders.len() < MAX_SENDERS || self.senders.contains_key(&(sender, rejection)) {
             self.senders.insert((sender, rejection), Instant::now());
         }
@@ -77,7 +86,26 @@ impl Statistics {
 
     /// Hosts from which a datagram was refused for this reason in the last ten seconds.
     pub(crate) fn senders_with(&self, rejection: Rejection) -> impl Iterator<Item = IpAddr> {
-        let recent = self.senders.iter().filter(|(_, time)| time.elapsed() < Duration::from_secs(10));
+        let recent = self.senders.iter().filter(|(_, time)| time.elapsed() < REPORT_TIME);
         recent.filter_map(move |((sender, reason), _)| (*reason == rejection).then_some(*sender))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn past_senders_make_room_for_a_new_host_with_a_wrong_key() {
+        let mut statistics = Statistics::default();
+        for number in (0..u32::MAX).take(2 * MAX_SENDERS) {
+            statistics.reject(IpAddr::V4(number.into()), Rejection::Malformed);
+        }
+        assert_eq!(statistics.senders.len(), MAX_SENDERS);
+
+        tokio::time::advance(REPORT_TIME).await;
+        let host = IpAddr::from([192, 0, 2, 1]);
+        statistics.reject(host, Rejection::WrongKey);
+        assert_eq!(Vec::from_iter(statistics.senders_with(Rejection::WrongKey)), [host]);
     }
 }
