@@ -15,11 +15,11 @@ pub(crate) struct Errors(Vec<KernelError>);
 impl Errors {
     /// Stores the error of a result, if it has one.
     pub(crate) fn add(&mut self, result: Result<(), KernelError>) {
-        self.take(result);
+        self.ok_or_store(result);
     }
 
     /// Returns the value of a result, or stores its error and returns `None`.
-    pub(crate) fn take<T>(&mut self, result: Result<T, KernelError>) -> Option<T> {
+    pub(crate) fn ok_or_store<T>(&mut self, result: Result<T, KernelError>) -> Option<T> {
         result.map_err(|error| self.0.push(error)).ok()
     }
 
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn the_first_error_contains_the_others() {
         let mut errors = Errors::default();
-        assert_eq!(errors.take(Ok(7)), Some(7));
+        assert_eq!(errors.ok_or_store(Ok(7)), Some(7));
         assert!(errors.is_empty());
         errors.add(Err(KernelError::other("delete a", "")));
         assert!(!errors.is_empty());

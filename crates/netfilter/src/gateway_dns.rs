@@ -61,14 +61,14 @@ pub struct GatewayRedirection {
     /// sets for each change.
     installed: Option<GatewayClients>,
     /// The generation (nf_tables' transaction counter) at which `check` last found the sets complete.
-    checked: Option<u32>,
+    checked_generation: Option<u32>,
 }
 
 impl GatewayRedirection {
     /// Prepares a redirection to `port` of each gateway, without installing rules.
     #[must_use]
     pub const fn new(port: u16) -> Self {
-        Self { port, installed: None, checked: None }
+        Self { port, installed: None, checked_generation: None }
     }
 
     /// Redirects the DNS queries that are addressed to the `wanted` gateways, and no others. Without gateways, the
@@ -86,17 +86,18 @@ impl GatewayRedirection {
 
         let chains = chains(self.port);
         let TableState { mut nft, has_rules, .. } = open(&chains)?;
-        let mut changes: Option<Vec<Step>> = None;
+        let mut is_updated = false;
+        let mut may_have_deleted = true;
         if let Some(installed) = self.installed.take()
             && has_rules
         {
-            let deleted = elements_missing_in(&wanted, &installed).into_iter().map(Step::DeleteElement);
-            let added = elements_missing_in(&installed, &wanted).into_iter().map(Step::AddElement);
-            changes = Some(deleted.chain(added).collect());
+            let mut steps = Vec::from_iter(subtract_elements(&installed, &wanted).into_iter().map(Step::DeleteElement));
+            may_have_deleted = !steps.is_empty();
+            steps.extend(subtract_elements(&wanted, &installed).into_iter().map(Step::AddElement));
+            // The update fails if another program has deleted one of the elements. Then replace the whole table.
+            is_updated = commit_in_chunks(&mut nft, &steps).is_ok();
         }
 
-        // The update fails if another program has deleted one of the elements. Then replace the whole table.
-        let is_updated = changes.as_ref().is_some_and(|steps| commit_in_chunks(&mut nft, steps).is_ok());
         if !is_updated {
             let mut steps = Vec::new();
             // Delete only a table that exists: any deletion in nf_tables costs an RCU grace period, which would delay
@@ -109,10 +110,8 @@ impl GatewayRedirection {
         }
         self.installed = Some(wanted);
 
-        // Closing an nf_tables socket is slow after a deletion, so use another thread in these cases:
-        // - `changes` is `None`: the whole table was replaced.
-        // - `changes` deletes elements. Deletions come first in the list, so testing the first step is enough.
-        if changes.is_none_or(|steps| matches!(steps.first(), Some(Step::DeleteElement(_)))) {
+        // Closing an nf_tables socket is slow after a deletion.
+        if may_have_deleted {
             close_in_background(nft);
         }
         Ok(())
@@ -127,18 +126,17 @@ impl GatewayRedirection {
         }
 
         let TableState { mut nft, generation, has_rules } = open(&chains(self.port))?;
-        if has_rules && self.checked == Some(generation) {
+        if has_rules && self.checked_generation == Some(generation) {
             return Ok(true);
         }
 
         let listed = nft.elements(&GATEWAYS.iter().chain(&CONTAINERS).collect::<Vec<_>>())?;
         let keys: BTreeSet<&[u8]> = listed.iter().map(|element| element.key.as_slice()).collect();
-        // Comparing with an empty map yields all elements of `installed`.
-        let required = elements_missing_in(&GatewayClients::new(), installed);
+        let required = all_elements(installed);
         if !has_rules || required.iter().any(|element| !keys.contains(element.key.as_slice())) {
             self.installed = None;
         }
-        self.checked = self.installed.is_some().then_some(generation);
+        self.checked_generation = self.installed.is_some().then_some(generation);
         Ok(self.installed.is_some())
     }
 
@@ -191,12 +189,16 @@ fn create_table(chains: &[Chain], clients: &GatewayClients) -> Vec<Step> {
     let mut steps = vec![Step::AddTable(TABLE, "DNS queries to the gateways are answered by cnm-resolver")];
     steps.extend(GATEWAYS.iter().chain(&CONTAINERS).map(Step::AddSet));
     steps.extend(chains.iter().flat_map(Chain::create));
-    steps.extend(elements_missing_in(&GatewayClients::new(), clients).into_iter().map(Step::AddElement));
+    steps.extend(all_elements(clients).into_iter().map(Step::AddElement));
     steps
 }
 
+fn all_elements(clients: &GatewayClients) -> Vec<Element> {
+    subtract_elements(clients, &GatewayClients::new())
+}
+
 /// Returns the set elements for the gateways and containers that are in `clients`, but not in `other`.
-fn elements_missing_in(other: &GatewayClients, clients: &GatewayClients) -> Vec<Element> {
+fn subtract_elements(clients: &GatewayClients, other: &GatewayClients) -> Vec<Element> {
     let mut elements = Vec::new();
     let none = BTreeSet::new();
     for (&gateway, containers) in clients {
@@ -244,28 +246,28 @@ fn chains(port: u16) -> Vec<Chain> {
     let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
     vec![
         chain(TO_RESOLVER, None, to_resolver.into()),
-        chain(SELECT_SERVER, None, select_server(port)),
+        chain(SELECT_SERVER, None, select_server_rules(port)),
         chain(
             "queries",
             Some(LATE_INPUT),
-            once(accept_others(Selector::DPORT, &[DNS_PORT, port])).chain(queries).collect(),
+            once(accept_other_ports(Selector::DPORT, &[DNS_PORT, port])).chain(queries).collect(),
         ),
         chain(
             "forged-queries",
             Some(Hook::RAW),
-            once(accept_others(Selector::DPORT, &[DNS_PORT])).chain(forged).collect(),
+            once(accept_other_ports(Selector::DPORT, &[DNS_PORT])).chain(forged).collect(),
         ),
         chain(
             "responses",
             Some(EARLY_OUTPUT),
-            once(accept_others(Selector::SPORT, &[port])).chain(responses).collect(),
+            once(accept_other_ports(Selector::SPORT, &[port])).chain(responses).collect(),
         ),
     ]
 }
 
 /// Returns the rules that choose the DNS server for a query to a gateway address. The network's local containers always
 /// get `cnm-resolver`. Other clients get it only if no other server listens on port 53.
-fn select_server(port: u16) -> Vec<Rule> {
+fn select_server_rules(port: u16) -> Vec<Rule> {
     // Drop packets that a client sends directly to the resolver's real port.
     let mut rules = Vec::new();
     for protocol in PROTOCOLS {
@@ -298,7 +300,7 @@ fn select_server(port: u16) -> Vec<Rule> {
 
 /// Returns a rule that accepts a packet if its port (`selector`) is not in `ports`. At the start of a chain, the rule
 /// lets traffic other than DNS skip the remaining rules.
-fn accept_others(selector: Selector, ports: &[u16]) -> Rule {
+fn accept_other_ports(selector: Selector, ports: &[u16]) -> Rule {
     let rule = ports.iter().fold(Rule::default(), |rule, port| rule.differs(selector, port.to_be_bytes()));
     rule.verdict(Verdict::Accept).comment("no DNS")
 }

@@ -15,7 +15,7 @@ use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step, Table, 
 /// Returns the table for a link in the sandbox. It is not named `inet cnm`, because a cnm that runs inside the
 /// container would use that name.
 fn table(link: &str) -> Table {
-    Table::read(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
+    Table::with_name(TableFamily::Inet, format!("{TABLE_PREFIX}{link}"))
 }
 
 /// The prefix of the table names. The name of the sandbox's link follows.

@@ -120,16 +120,22 @@ fn list_forward_chains() -> ForwardChains {
     forwarding.map(|chain| (chain.table.clone(), chain.name.clone())).collect()
 }
 
-fn damage_of(notification: &Notification, message: &Message<'_>, forward: &ForwardChains) -> Option<FirewallDamage> {
+fn damage_of(
+    notification: &Notification,
+    message: &Message<'_>,
+    forward_chains: &ForwardChains,
+) -> Option<FirewallDamage> {
     let Notification { table, event } = notification;
-    let is_own = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
+    let is_cnm_table = [INET.name, gateway_dns::TABLE.name].contains(&table.as_str());
     let has_marker = |marker: &[u8]| message.payload.windows(marker.len()).any(|bytes| bytes == marker);
     match event {
         // Ignore the temporary tables of `cnm trace`.
         _ if table.starts_with(tracer::TABLE_PREFIX) => None,
         Event::TableDeleted if table == INET.name => Some(FirewallDamage::TableDeleted),
-        Event::TableDeleted if is_own => Some(FirewallDamage::RulesDeleted),
-        Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. } if is_own => {
+        Event::TableDeleted if is_cnm_table => Some(FirewallDamage::RulesDeleted),
+        Event::ChainDeleted | Event::SetDeleted | Event::RuleDeleted(_) | Event::ElementsDeleted { .. }
+            if is_cnm_table =>
+        {
             Some(FirewallDamage::RulesDeleted)
         }
         Event::RuleDeleted(_) if MARKERS.into_iter().any(has_marker) => Some(FirewallDamage::RulesDeleted),
@@ -142,12 +148,14 @@ fn damage_of(notification: &Notification, message: &Message<'_>, forward: &Forwa
         // - In another program's chain, cnm may have to move its accept rules. They must stay right before the final
         //   drop rule or the policy.
         // - In cnm's own chain, a new rule may mean that a saved ruleset with stale rules was restored.
-        Event::RuleAdded(rule) | Event::RuleDeleted(rule) if forward.contains(&(table.clone(), rule.chain.clone())) => {
+        Event::RuleAdded(rule) | Event::RuleDeleted(rule)
+            if forward_chains.contains(&(table.clone(), rule.chain.clone())) =>
+        {
             Some(FirewallDamage::Possible)
         }
         // Ignore all other changes in cnm's own tables. Also ignore the table `nat`, in which the reference plugins
         // routinely delete chains.
-        _ if is_own || table == "nat" => None,
+        _ if is_cnm_table || table == "nat" => None,
         // A rule that drops every packet was added or deleted. Such a rule can mean that its table is a VPN's kill
         // switch, to which cnm must not add accept rules. So the table must be examined again.
         Event::RuleAdded(rule) | Event::RuleDeleted(rule) if rule.refuses_all() => Some(FirewallDamage::Possible),

@@ -22,8 +22,8 @@ use crate::wire::{
 };
 
 const TABLE: Table = Table { family: TableFamily::Inet, name: "cnm-pods" };
-const TO_PODS: &str = "to-other-nodes";
-const SENDERS: &str = "vxlan-senders";
+const TO_PODS_CHAIN: &str = "to-other-nodes";
+const SENDERS_CHAIN: &str = "vxlan-senders";
 /// The prefix of the names of the pods' interfaces on the node.
 const POD_LINK_PREFIX: &str = "veth";
 /// The bit in the firewall mark by which kube-proxy selects the packets that it masquerades.
@@ -32,13 +32,13 @@ const KUBE_PROXY_MARK: u32 = 0x4000;
 static NODES4: Set = Set { table: TABLE, ..set("nodes4", &[DataType::Ipv4]) };
 static NODES6: Set = Set { table: TABLE, ..set("nodes6", &[DataType::Ipv6]) };
 
-fn nodes(family: Family) -> &'static Set {
+fn node_set(family: Family) -> &'static Set {
     if family.is_v6() { &NODES6 } else { &NODES4 }
 }
 
 /// Returns the set for the directly routed `podCIDRs` that have the prefix length of `mask`. One plain set per prefix
 /// length is faster to update than a single interval set, whose elements the kernel copies for each change.
-fn direct(mask: IpNet) -> &'static Set {
+fn direct_set(mask: IpNet) -> &'static Set {
     fn sets(version: u8, key: &'static [DataType], bits: u8) -> Vec<Set> {
         (0..=bits).map(|length| Set { table: TABLE, ..set(format!("direct{version}_{length}").leak(), key) }).collect()
     }
@@ -92,8 +92,8 @@ pub struct PodElements {
 
 impl PodElements {
     fn keys(&self) -> Keys {
-        let nodes = self.nodes.iter().map(|address| (nodes(Family::of(*address)), *address));
-        let all = nodes.chain(self.direct.iter().map(|subnet| (direct(*subnet), subnet.network())));
+        let nodes = self.nodes.iter().map(|address| (node_set(Family::of(*address)), *address));
+        let all = nodes.chain(self.direct.iter().map(|subnet| (direct_set(*subnet), subnet.network())));
         all.map(|(set, address)| ((set.name, octets(address)), set)).collect()
     }
 }
@@ -121,7 +121,8 @@ impl PodTable {
     /// Creates or corrects the table. Returns the number of changes.
     pub fn synchronize(&mut self, rules: &PodRules, elements: &PodElements) -> Result<usize, KernelError> {
         let chains = rules.chains();
-        let sets = Vec::from_iter([&NODES4, &NODES6].into_iter().chain(rules.direct_masks.iter().copied().map(direct)));
+        let sets =
+            Vec::from_iter([&NODES4, &NODES6].into_iter().chain(rules.direct_masks.iter().copied().map(direct_set)));
         let is_current = self.written.as_ref() == Some(rules) && self.has_rules(&chains)?;
         if !is_current {
             let table = Step::AddTable(TABLE, "the pod network of Kubernetes; made by cnm");
@@ -129,7 +130,12 @@ impl PodTable {
         }
 
         // Fill the sets before writing the rules. The rules drop VXLAN packets from nodes that are not in the sets.
-        let existing = self.nft.elements(&sets)?.into_iter().map(|one| ((one.set.name, one.key), one.set)).collect();
+        let existing = self
+            .nft
+            .elements(&sets)?
+            .into_iter()
+            .map(|element| ((element.set.name, element.key), element.set))
+            .collect();
         let count = self.replace(&existing, &elements.keys())?;
         if is_current {
             return Ok(count);
@@ -199,11 +205,14 @@ impl PodRules {
         // 100) could give that address to a VXLAN packet that a pod has crafted. So the chain `postrouting` runs before
         // them, and drops VXLAN packets to other nodes unless this node has sent them itself.
         let nat = Hook::nat(HookPoint::Postrouting, 98);
-        let mut chains = vec![chain(TO_PODS, None, to_pods.collect()), chain("postrouting", Some(nat), self.nat())];
+        let mut chains = vec![
+            chain(TO_PODS_CHAIN, None, to_pods.collect()),
+            chain("postrouting", Some(nat), self.postrouting_rules()),
+        ];
         // Masquerade after the administrator's NAT chains (priority 100), so that the administrator's rules win: only
         // the first source NAT of a connection counts.
         let late_nat = Hook::nat(HookPoint::Postrouting, 200);
-        chains.push(chain("masquerading", Some(late_nat), self.masquerading()));
+        chains.push(chain("masquerading", Some(late_nat), self.masquerading_rules()));
 
         if let Some(vxlan) = &self.vxlan {
             // If no node is reached through the tunnel, filter VXLAN packets in the input hook instead of prerouting.
@@ -213,10 +222,10 @@ impl PodRules {
             // The VNI is the upper 24 bits of a 32-bit word in the VXLAN header.
             let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
             let jump = packets
-                .verdict(Verdict::Goto(SENDERS.into()))
+                .verdict(Verdict::Goto(SENDERS_CHAIN.into()))
                 .comment(&format!("vni {}, port {}", vxlan.vni, vxlan.port));
             chains.extend([
-                chain(SENDERS, None, vxlan.senders()),
+                chain(SENDERS_CHAIN, None, vxlan.sender_rules()),
                 chain(name, Some(Hook { point, ..Hook::RAW }), vec![jump]),
             ]);
         }
@@ -235,9 +244,9 @@ impl PodRules {
     /// Packets pass if their `interface` is the tunnel, a local pod's veth or `lo`. Other packets are dropped if they
     /// have a pod's address. `match_address` selects the source or the destination address.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
-        let mut rules = vec![unchanged(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
+        let mut rules = vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
-            rules.push(unchanged(Rule::default().is(interface, Key::default().ifname(name).done()), reason));
+            rules.push(leave_chain(Rule::default().is(interface, Key::default().ifname(name).into_bytes()), reason));
         }
         for subnet in &self.encrypted {
             let reason = format!("the pods in {subnet} must use {}", self.tunnel);
@@ -247,7 +256,7 @@ impl PodRules {
     }
 
     /// Returns the rules of the chain `postrouting`. The chain runs before other programs' source NAT.
-    fn nat(&self) -> Vec<Rule> {
+    fn postrouting_rules(&self) -> Vec<Rule> {
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
             // Drop the VXLAN packets that this node would forward to another node, for example from a pod.
@@ -257,8 +266,8 @@ impl PodRules {
 
         let mark = KUBE_PROXY_MARK.to_ne_bytes().to_vec();
         let marked = Rule::default().compare_masked(Selector::MARK, mark.clone(), Operator::Equal, mark);
-        rules.push(unchanged(marked, "kube-proxy masquerades it, and removes its mark"));
-        rules.extend(self.match_pod_destinations(&Verdict::Goto(TO_PODS.into())));
+        rules.push(leave_chain(marked, "kube-proxy masquerades it, and removes its mark"));
+        rules.extend(self.match_pod_destinations(&Verdict::Goto(TO_PODS_CHAIN.into())));
         rules
     }
 
@@ -269,22 +278,24 @@ impl PodRules {
 
         let mut rules = Vec::new();
         rules.extend(
-            self.pod_cidrs.iter().map(|pod_cidr| unchanged(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
+            self.pod_cidrs
+                .iter()
+                .map(|pod_cidr| leave_chain(Rule::default().daddr(*pod_cidr), "to a pod of this node")),
         );
         rules.push(to_pods(Rule::default().oifname(self.tunnel), &format!("through {}", self.tunnel)));
         rules.extend(self.direct_masks.iter().map(|mask| {
             let family = Family::of(mask.addr());
             let load = Expression::Load(Selector::daddr(family), FIRST_REGISTER);
-            let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct(*mask))];
+            let lookup = [load, Expression::Mask(octets(mask.netmask())), Expression::Lookup(direct_set(*mask))];
             to_pods(Rule::default().family(family).then(lookup), "by a direct route")
         }));
         rules
     }
 
     /// Returns the rules that masquerade the pods' packets, except to other pods and to the `unmasqueraded` subnets.
-    fn masquerading(&self) -> Vec<Rule> {
+    fn masquerading_rules(&self) -> Vec<Rule> {
         let mut rules = self.match_pod_destinations(&Verdict::Return);
-        let exempt = |subnet: &IpNet| unchanged(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
+        let exempt = |subnet: &IpNet| leave_chain(Rule::default().daddr(*subnet), &format!("{subnet} is exempt"));
         rules.extend(self.unmasqueraded.iter().map(exempt));
         // Without random source ports, simultaneous connections of two pods can get the same port, and lose a packet.
         let masquerade = |pod_cidr: &IpNet| Rule::default().saddr(*pod_cidr).then([Expression::MasqueradeRandomly]);
@@ -296,7 +307,7 @@ impl PodRules {
 }
 
 /// Completes `rule` so that the packets that it matches skip the rest of the chain.
-fn unchanged(rule: Rule, reason: &str) -> Rule {
+fn leave_chain(rule: Rule, reason: &str) -> Rule {
     rule.verdict(Verdict::Return).comment(reason)
 }
 
@@ -307,13 +318,14 @@ impl VxlanEndpoint {
 
     fn to_node(&self, rule: Rule) -> Rule {
         let family = Family::of(self.address);
-        rule.family(family).lookup(&[Selector::daddr(family)], nodes(family))
+        rule.family(family).lookup(&[Selector::daddr(family)], node_set(family))
     }
 
     /// Returns the rules that accept VXLAN packets from other nodes, and drop all other VXLAN packets to any node.
-    fn senders(&self) -> Vec<Rule> {
+    fn sender_rules(&self) -> Vec<Rule> {
         let family = Family::of(self.address);
-        let from_node = || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], nodes(family));
+        let from_node =
+            || Rule::default().daddr(self.address.into()).lookup(&[Selector::saddr(family)], node_set(family));
         let mut rules = Vec::new();
         // In IPv4, accept other nodes' VXLAN packets even if this node sends nothing through the tunnel. Other nodes
         // may still use the tunnel while the cluster changes its routing mode.

@@ -5,8 +5,6 @@
 //!
 //! An ingress port is a port that all hosts of an overlay publish and load-balance between the overlay's containers. A
 //! host reaches a container on another host by DNAT to an alias, the container's ingress address.
-//!
-//! A `Flow` is a conntrack entry: `to` is its destination before DNAT, and `reply_source` its destination after DNAT.
 
 mod socket;
 
@@ -24,41 +22,40 @@ use crate::redirection::{HostPort, Redirection};
 pub type IsOwnAddress = fn(IpAddr) -> Result<bool, KernelError>;
 
 /// The protocols whose conntrack entries must be deleted when a published port changes.
-const PROTOCOLS: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
+const UDP_AND_SCTP: [Protocol; 2] = [Protocol::Sctp, Protocol::Udp];
 
 /// Deletes the UDP and SCTP conntrack entries that still send a newly published port's packets to an old destination.
 ///
-/// `redirections` are the new port mappings. `of_same_ports` are all containers' valid mappings of the same host ports.
+/// `redirections` are the new port mappings. `valid_redirections` are all containers' valid mappings of the same host
+/// ports.
 pub(crate) fn delete_misdirected(
     redirections: &[Redirection],
-    of_same_ports: &[Redirection],
+    valid_redirections: &[Redirection],
     is_own_address: IsOwnAddress,
 ) -> Result<(), KernelError> {
-    let of_same_ports = by_port(of_same_ports);
-    let mut own_addresses = OwnAddresses::new(is_own_address);
+    let valid_redirections = by_port(valid_redirections);
+    let mut host_addresses = HostAddresses::new(is_own_address);
 
-    delete(redirections, &mut |redirection, flow| {
-        let same_port = of_same_ports.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
+    delete_flows_if(redirections, &mut |redirection, flow| {
+        let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Keep a connection that already leads to a valid destination. An ingress address is valid, too: it stands for
         // a container that publishes the same port on another host.
         if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.0) {
             return Ok(false);
         }
         if let Some(host) = redirection.host {
-            return Ok(host == flow.to);
+            return Ok(host == flow.destination);
         }
-        // The port is published at all of the host's addresses. Return true (delete) only if the connection goes to one
-        // of these addresses, and not to the same port on another machine.
-        own_addresses.contains(flow.to)
+        // The port is published at all of the host's addresses. Keep connections to the same port on another machine.
+        host_addresses.contains(flow.destination)
     })
 }
 
 /// Deletes connections that were redirected to ports which are no longer published.
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
-    delete(deleted, &mut |redirection, flow| {
-        // Return true (delete) if the connection was redirected to the container. If `to` and `reply_source` have the
-        // same address, the client has addressed the container directly, and the connection stays.
-        Ok(redirection.target == flow.reply_source && flow.to != flow.reply_source.0)
+    delete_flows_if(deleted, &mut |redirection, flow| {
+        // A client that has addressed the container directly was not redirected, and keeps its connection.
+        Ok(redirection.target == flow.reply_source && flow.destination != flow.reply_source.0)
     })
 }
 
@@ -90,36 +87,37 @@ pub(crate) fn delete_without_target(
         let families_with_losses: Vec<Family> =
             went_away.chain(removed_while_unreachable).map(|target| Family::of(target.ip())).collect();
         for family in Family::BOTH {
-            if PROTOCOLS.contains(&protocol) || families_with_losses.contains(&family) {
+            if UDP_AND_SCTP.contains(&protocol) || families_with_losses.contains(&family) {
                 requests.entry((family, protocol)).or_default().insert(port);
             }
         }
     }
 
-    let mut own_addresses = OwnAddresses::new(is_own_address);
+    let mut host_addresses = HostAddresses::new(is_own_address);
     for ((family, protocol), ports) in requests {
         let mut conntrack = Conntrack::open()?;
         let mut selected = Vec::new();
         for flow in conntrack.flows(family, protocol, &ports)? {
-            let earlier = earlier.get(&(protocol, flow.port)).unwrap_or(&no_targets);
-            let wanted = wanted.get(&(protocol, flow.port)).unwrap_or(&no_targets);
+            let earlier = earlier.get(&(protocol, flow.destination_port)).unwrap_or(&no_targets);
+            let wanted = wanted.get(&(protocol, flow.destination_port)).unwrap_or(&no_targets);
             let target = SocketAddr::from(flow.reply_source);
-            // `flow.to` is the address that the client has connected to. It differs from `target` after DNAT.
-            let is_misdirected = match target.ip() {
-                // The container is active or on standby.
-                _ if wanted.is_reachable(&target) => {
-                    protocol == Protocol::Udp && wanted.standby.contains(&target) && flow.to != target.ip()
-                }
-                _ if wanted.unreachable.contains(&target) => protocol == Protocol::Udp || !flow.has_reply,
+            let is_redirected = flow.destination != target.ip();
+            let is_misdirected = if wanted.is_reachable(&target) {
+                protocol == Protocol::Udp && wanted.standby.contains(&target) && is_redirected
+            } else if wanted.unreachable.contains(&target) {
+                protocol == Protocol::Udp || !flow.has_reply
+            } else if earlier.contains(&target) {
                 // The container was removed from the port. Keep only direct connections to its own address.
-                _ if earlier.contains(&target) => flow.to != target.ip(),
-                _ if !PROTOCOLS.contains(&protocol) => false,
-                // The connection was not redirected: it began while the port had no container.
-                address if address == flow.to => own_addresses.contains(address)?,
-                // The connection leads to none of the port's old or new containers. Delete it if it leads to an ingress
-                // address (the alias of a container on another host): it then stems from the DNAT rules of a previous
-                // `overlay-agent` process.
-                address => is_ingress_address(address),
+                is_redirected
+            } else if !UDP_AND_SCTP.contains(&protocol) {
+                false
+            } else if !is_redirected {
+                // A connection to the host itself began while the port had no container.
+                host_addresses.contains(target.ip())?
+            } else {
+                // The connection leads to none of the port's old or new containers. If it leads to an ingress address
+                // (the alias of a container on another host), it stems from a previous `overlay-agent` process.
+                is_ingress_address(target.ip())
             };
             if is_misdirected {
                 selected.push(flow);
@@ -131,12 +129,12 @@ pub(crate) fn delete_without_target(
 }
 
 /// A cache that asks the kernel only once per address whether the address belongs to the host.
-struct OwnAddresses {
+struct HostAddresses {
     is_own_address: IsOwnAddress,
     cache: BTreeMap<IpAddr, bool>,
 }
 
-impl OwnAddresses {
+impl HostAddresses {
     const fn new(is_own_address: IsOwnAddress) -> Self {
         Self { is_own_address, cache: BTreeMap::new() }
     }
@@ -154,16 +152,16 @@ impl OwnAddresses {
 /// Groups the UDP and SCTP redirections by host port.
 fn by_port(redirections: &[Redirection]) -> HashMap<HostPort, Vec<&Redirection>> {
     let mut by_port: HashMap<_, Vec<&Redirection>> = HashMap::new();
-    for redirection in redirections.iter().filter(|redirection| PROTOCOLS.contains(&redirection.protocol)) {
+    for redirection in redirections.iter().filter(|redirection| UDP_AND_SCTP.contains(&redirection.protocol)) {
         by_port.entry(redirection.host_port()).or_default().push(redirection);
     }
     by_port
 }
 
-/// Deletes each connection to a host port of `redirections` for which `select` returns true.
-fn delete(
+/// Deletes each connection to a host port of `redirections` for which `must_delete` returns true.
+fn delete_flows_if(
     redirections: &[Redirection],
-    select: &mut dyn FnMut(&Redirection, &Flow) -> Result<bool, KernelError>,
+    must_delete: &mut dyn FnMut(&Redirection, &Flow) -> Result<bool, KernelError>,
 ) -> Result<(), KernelError> {
     let by_port = by_port(redirections);
     if by_port.is_empty() {
@@ -171,17 +169,21 @@ fn delete(
     }
 
     let mut conntrack = Conntrack::open()?;
-    for (family, protocol) in Family::BOTH.into_iter().flat_map(|family| PROTOCOLS.map(|protocol| (family, protocol))) {
-        let same = by_port.keys().filter(|port| (port.family, port.protocol) == (family, protocol));
-        let ports: BTreeSet<u16> = same.map(|port| port.port).collect();
+    for (family, protocol) in
+        Family::BOTH.into_iter().flat_map(|family| UDP_AND_SCTP.map(|protocol| (family, protocol)))
+    {
+        let host_ports = by_port.keys().filter(|port| (port.family, port.protocol) == (family, protocol));
+        let ports: BTreeSet<u16> = host_ports.map(|port| port.port).collect();
         if ports.is_empty() {
             continue;
         }
 
         let mut selected = Vec::new();
         for flow in conntrack.flows(family, protocol, &ports)? {
-            for redirection in by_port.get(&HostPort { family, protocol, port: flow.port }).into_iter().flatten() {
-                if select(redirection, &flow)? {
+            for redirection in
+                by_port.get(&HostPort { family, protocol, port: flow.destination_port }).into_iter().flatten()
+            {
+                if must_delete(redirection, &flow)? {
                     selected.push(flow);
                     break;
                 }

@@ -21,16 +21,16 @@ use crate::wire::{be32, nfproto};
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = SUBSYSTEM << 8 | 1;
 const DELETE: u16 = SUBSYSTEM << 8 | 2;
-/// `struct nfgenmsg`.
+/// The length of `struct nfgenmsg`.
 const HEADER: usize = 4;
 
-/// The top-level attributes of a conntrack entry (`CTA_*`).
-const ORIGINAL: u16 = 1;
-const REPLY: u16 = 2;
-const STATUS: u16 = 3;
-const ID: u16 = 12;
-const ZONE: u16 = 18;
-const FILTER: u16 = 25;
+// The top-level attributes of a conntrack entry.
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+const CTA_ID: u16 = 12;
+const CTA_ZONE: u16 = 18;
+const CTA_FILTER: u16 = 25;
 
 // The attributes inside a tuple and a filter.
 const CTA_TUPLE_IP: u16 = 1;
@@ -61,16 +61,17 @@ const DELETIONS_PER_SEND: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Flow {
     /// The source of the first packet.
-    from: IpAddr,
-    /// The address to which the first packet was sent.
-    pub(crate) to: IpAddr,
-    /// The source of the reply packets: `to` without DNAT, or else the endpoint to which the connection is redirected.
+    source: IpAddr,
+    /// The address to which the first packet was sent, before DNAT.
+    pub(crate) destination: IpAddr,
+    /// The source of the reply packets: `destination` without DNAT, or else the endpoint to which the connection is
+    /// redirected.
     pub(crate) reply_source: (IpAddr, u16),
     /// Whether a packet has come back.
     pub(crate) has_reply: bool,
     protocol: u8,
-    /// The port to which the first packet was sent.
-    pub(crate) port: u16,
+    /// The port to which the first packet was sent, before DNAT.
+    pub(crate) destination_port: u16,
     /// The raw original tuple. Together with `id` and `zone`, it identifies the connection in a request to delete it.
     tuple: Vec<u8>,
     id: Vec<u8>,
@@ -104,12 +105,12 @@ impl Conntrack {
         protocol: Protocol,
         ports: &BTreeSet<u16>,
     ) -> Result<Vec<Flow>, KernelError> {
-        let wanted = |flow: &Flow| flow.protocol == protocol.number() && ports.contains(&flow.port);
+        let is_wanted = |flow: &Flow| flow.protocol == protocol.number() && ports.contains(&flow.destination_port);
         let single_port = if ports.len() == 1 { ports.first() } else { None };
 
-        let fill = |batch: &mut Batch| {
+        let write_request = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &header(family));
-            batch.nest(ORIGINAL, |tuple| {
+            batch.nest(CTA_TUPLE_ORIG, |tuple| {
                 tuple.nest(CTA_TUPLE_PROTO, |transport| {
                     transport.u8(CTA_PROTO_NUM, protocol.number());
                     if let Some(port) = single_port {
@@ -117,15 +118,16 @@ impl Conntrack {
                     }
                 });
             });
-            batch.nest(FILTER, |filter| {
+            batch.nest(CTA_FILTER, |filter| {
                 let compared = if single_port.is_some() { BY_PROTOCOL | BY_PORT } else { BY_PROTOCOL };
                 filter.u32(CTA_FILTER_ORIG_FLAGS, compared);
                 filter.u32(CTA_FILTER_REPLY_FLAGS, 0);
             });
         };
 
-        let each = |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(read(&message).filter(wanted));
-        match self.socket.dump(fill, each) {
+        let collect =
+            |flows: &mut Vec<Flow>, message: Message<'_>| flows.extend(parse_flow(&message).filter(is_wanted));
+        match self.socket.dump(write_request, collect) {
             // The kernel cannot list connections (no CONFIG_NF_CT_NETLINK).
             Err(refusal) if refusal.errno == EINVAL => Ok(Vec::new()),
             flows => flows.map_err(|refusal| refused(format!("list the tracked {protocol} connections"), refusal)),
@@ -134,22 +136,23 @@ impl Conntrack {
 
     /// Deletes all TCP, UDP and SCTP connections whose client or server has one of these addresses.
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
-        let wanted = |flow: &Flow| addresses.contains(&flow.from) || addresses.contains(&flow.reply_source.0);
-        let flows = self.dump_all(|flow| Some(flow).filter(wanted))?;
+        let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.0);
+        let flows = self.dump_all(|flow| Some(flow).filter(is_wanted))?;
         self.delete(&flows)
     }
 
     /// Returns the addresses of the clients and servers of all TCP, UDP and SCTP connections.
     pub fn addresses(&mut self) -> Result<BTreeSet<IpAddr>, KernelError> {
-        Ok(self.dump_all(|flow| Some([flow.from, flow.reply_source.0]))?.into_iter().flatten().collect())
+        Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.0]))?.into_iter().flatten().collect())
     }
 
     fn dump_all<T>(&mut self, select: impl Fn(Flow) -> Option<T>) -> Result<Vec<T>, KernelError> {
         let of_all_families = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &[0; HEADER]);
         };
-        let each = |selected: &mut Vec<T>, message: Message<'_>| selected.extend(read(&message).and_then(&select));
-        self.socket.dump(of_all_families, each).map_err(|refusal| refused("list the tracked connections", refusal))
+        let collect =
+            |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse_flow(&message).and_then(&select));
+        self.socket.dump(of_all_families, collect).map_err(|refusal| refused("list the tracked connections", refusal))
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.
@@ -158,11 +161,11 @@ impl Conntrack {
         for chunk in flows.chunks(DELETIONS_PER_SEND) {
             let mut batch = self.socket.batch();
             for flow in chunk {
-                batch.message(DELETE, flags::ACK, &header(Family::of(flow.to)));
-                batch.attribute(NESTED | ORIGINAL, &flow.tuple);
-                batch.attribute(ID, &flow.id);
+                batch.message(DELETE, flags::ACK, &header(Family::of(flow.destination)));
+                batch.attribute(NESTED | CTA_TUPLE_ORIG, &flow.tuple);
+                batch.attribute(CTA_ID, &flow.id);
                 if let Some(zone) = &flow.zone {
-                    batch.attribute(ZONE, zone);
+                    batch.attribute(CTA_ZONE, zone);
                 }
             }
 
@@ -181,21 +184,21 @@ impl Conntrack {
     }
 }
 
-fn read(message: &Message<'_>) -> Option<Flow> {
+fn parse_flow(message: &Message<'_>) -> Option<Flow> {
     let attributes = message.attributes(HEADER);
-    let tuple = attributes.find(ORIGINAL)?;
+    let tuple = attributes.find(CTA_TUPLE_ORIG)?;
     let original = Tuple::parse(tuple)?;
-    let reply = Tuple::parse(attributes.find(REPLY)?)?;
+    let reply = Tuple::parse(attributes.find(CTA_TUPLE_REPLY)?)?;
     Some(Flow {
-        from: original.source.ip(),
-        to: original.destination.ip(),
+        source: original.source.ip(),
+        destination: original.destination.ip(),
         reply_source: (reply.source.ip(), reply.source.port()),
-        has_reply: attributes.find(STATUS).map_or(0, be32) & SEEN_REPLY != 0,
+        has_reply: attributes.find(CTA_STATUS).map_or(0, be32) & SEEN_REPLY != 0,
         protocol: original.protocol,
-        port: original.destination.port(),
+        destination_port: original.destination.port(),
         tuple: tuple.to_vec(),
-        id: attributes.find(ID)?.to_vec(),
-        zone: attributes.find(ZONE).map(<[u8]>::to_vec),
+        id: attributes.find(CTA_ID)?.to_vec(),
+        zone: attributes.find(CTA_ZONE).map(<[u8]>::to_vec),
     })
 }
 
@@ -261,7 +264,7 @@ mod tests {
             assert_eq!(conntrack.flows(Family::V4, Protocol::Sctp, &[5000].into()).unwrap(), []);
             assert_eq!(conntrack.flows(Family::V6, Protocol::Udp, &[5000].into()).unwrap(), []);
             let both = conntrack.flows(Family::V4, Protocol::Udp, &[5000, 5001, 5002].into()).unwrap();
-            assert_eq!(both.iter().map(|flow| flow.port).collect::<BTreeSet<_>>(), [5000, 5001].into());
+            assert_eq!(both.iter().map(|flow| flow.destination_port).collect::<BTreeSet<_>>(), [5000, 5001].into());
             conntrack.delete(&flows).unwrap();
             conntrack.delete(&flows).unwrap();
             assert_eq!(conntrack.flows(Family::V4, Protocol::Udp, &[5000].into()).unwrap(), []);

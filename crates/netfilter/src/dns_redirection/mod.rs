@@ -29,14 +29,13 @@ const DNS_PORT: u16 = 53;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
 const fn map(name: &'static str, key: &'static [DataType], value: &'static [DataType]) -> Set {
-    // `anonymous: 0` makes it a named map.
-    Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous: 0 }
+    Set { table: TABLE, name, key, value: Value::Data(value), intervals: false, anonymous_id: 0 }
 }
 
 /// Maps a DNS query's destination (address, protocol, port) to the resolver's socket (address, port). Only the DNAT
 /// rules look packets up in this map. With the stateless rules, the map merely records what is installed.
-static V4: Set = map("questions4", &[Ipv4, DataType::Protocol, Port], &[Ipv4, Port]);
-static V6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Port]);
+static SOCKETS4: Set = map("questions4", &[Ipv4, DataType::Protocol, Port], &[Ipv4, Port]);
+static SOCKETS6: Set = map("questions6", &[Ipv6, DataType::Protocol, Port], &[Ipv6, Port]);
 
 /// The addresses whose port 53 is redirected, each with the resolver's UDP socket for it.
 pub type DnsTargets = BTreeMap<IpAddr, SocketAddr>;
@@ -106,34 +105,26 @@ impl DnsRedirection {
     pub fn set(&mut self, method: DnsMethod, targets: &DnsTargets) -> Result<(), KernelError> {
         let chains = chains(method, targets);
         let wanted = elements(targets);
-        let mut steps = Vec::new();
         if self.method == Some(method) && self.has_rules(&chains)? {
-            let known = self.nft.elements(&[&V4, &V6])?;
-            let is_in = |element: &&Element, all: &[Element]| {
-                all.iter().any(|other| element.has_same_key(other) && element.data == other.data)
-            };
-            steps.extend(known.iter().filter(|element| !is_in(element, &wanted)).cloned().map(Step::DeleteElement));
-            steps.extend(wanted.iter().filter(|element| !is_in(element, &known)).cloned().map(Step::AddElement));
-            if steps.is_empty() {
+            let updates = plan_map_updates(&self.nft.elements(&[&SOCKETS4, &SOCKETS6])?, &wanted);
+            if updates.is_empty() {
                 return Ok(());
+            }
+            // With NAT, update only the maps, so that existing DNS connections keep working. The stateless rules
+            // contain the addresses, so they need a new table.
+            if method == DnsMethod::Nat {
+                return self.nft.commit(&updates);
             }
         }
 
-        // Rebuild the whole table in two cases:
-        // - `steps` is empty, which here means that the rules are missing, incomplete or use the other method.
-        // - The method is stateless. Its rules contain the addresses, so updating the maps is not enough.
-        //
-        // In all other cases, `steps` only updates the NAT maps, so existing DNS connections keep working.
-        if steps.is_empty() || method == DnsMethod::Stateless {
-            steps.clear();
-            if self.method.is_some() {
-                steps.push(Step::DeleteTable(TABLE));
-            }
-            steps.push(Step::AddTable(TABLE, "DNS questions are answered by cnm-resolver"));
-            steps.extend([Step::AddSet(&V4), Step::AddSet(&V6)]);
-            steps.extend(chains.iter().flat_map(Chain::create));
-            steps.extend(wanted.into_iter().map(Step::AddElement));
+        let mut steps = Vec::new();
+        if self.method.is_some() {
+            steps.push(Step::DeleteTable(TABLE));
         }
+        steps.push(Step::AddTable(TABLE, "DNS questions are answered by cnm-resolver"));
+        steps.extend([Step::AddSet(&SOCKETS4), Step::AddSet(&SOCKETS6)]);
+        steps.extend(chains.iter().flat_map(Chain::create));
+        steps.extend(wanted.into_iter().map(Step::AddElement));
         self.nft.commit(&steps)?;
         self.method = Some(method);
         Ok(())
@@ -156,15 +147,15 @@ impl DnsRedirection {
         let chains = chains(method, &targets);
         let wanted = elements(&targets);
 
-        let of_chains = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name));
-        let requests: Vec<Request<'_>> = of_chains.chain(wanted.iter().map(Request::Element)).collect();
+        let chain_requests = chains.iter().map(|chain| Request::Chain(TABLE, &chain.name));
+        let requests: Vec<Request<'_>> = chain_requests.chain(wanted.iter().map(Request::Element)).collect();
         let replies = self.nft.ask(&requests)?.replies;
-        let (of_chains, of_elements) = replies.split_at(chains.len());
-        // `uses` is the kernel's count of the chain's rules plus the jumps to the chain.
+        let (chain_replies, element_replies) = replies.split_at(chains.len());
+        // `use_count` is the kernel's count of the chain's rules plus the jumps to the chain.
         let has_rules = |(chain, reply): (&Chain, &Reply)| {
-            reply.chain().is_some_and(|state| state.uses as usize >= chain.rules.len())
+            reply.chain().is_some_and(|state| state.use_count as usize >= chain.rules.len())
         };
-        Ok(chains.iter().zip(of_chains).all(has_rules) && of_elements.iter().all(Reply::exists))
+        Ok(chains.iter().zip(chain_replies).all(has_rules) && element_replies.iter().all(Reply::exists))
     }
 
     fn has_rules(&mut self, chains: &[Chain]) -> Result<bool, KernelError> {
@@ -173,11 +164,21 @@ impl DnsRedirection {
     }
 }
 
+/// Returns the steps that replace the `existing` map elements with the `wanted` elements.
+fn plan_map_updates(existing: &[Element], wanted: &[Element]) -> Vec<Step> {
+    let is_in = |element: &Element, list: &[Element]| {
+        list.iter().any(|other| element.has_same_key(other) && element.data == other.data)
+    };
+    let stale = existing.iter().filter(|element| !is_in(element, wanted));
+    let missing = wanted.iter().filter(|element| !is_in(element, existing));
+    stale.cloned().map(Step::DeleteElement).chain(missing.cloned().map(Step::AddElement)).collect()
+}
+
 fn elements(targets: &DnsTargets) -> Vec<Element> {
     let element = |address: IpAddr, socket: SocketAddr, protocol: Protocol| {
         let key = Key::default().address(address).bytes(&[protocol.number()]).bytes(&DNS_PORT.to_be_bytes());
-        let data = Key::default().address(socket.ip()).bytes(&socket.port().to_be_bytes()).done();
-        Element { data, ..Element::new(if address.is_ipv6() { &V6 } else { &V4 }, key) }
+        let data = Key::default().address(socket.ip()).bytes(&socket.port().to_be_bytes()).into_bytes();
+        Element { data, ..Element::new(if address.is_ipv6() { &SOCKETS6 } else { &SOCKETS4 }, key) }
     };
     targets
         .iter()
@@ -202,6 +203,6 @@ fn chains(method: DnsMethod, targets: &DnsTargets) -> Vec<Chain> {
     };
     // The first chain that redirects a connection wins, so run before the NAT chains of iptables (-100).
     let hook = Hook::nat(HookPoint::Output, -101);
-    let rules = [(Family::V4, &V4), (Family::V6, &V6)].map(rule).into();
+    let rules = [(Family::V4, &SOCKETS4), (Family::V6, &SOCKETS6)].map(rule).into();
     vec![Chain { table: TABLE, name: CHAIN.into(), hook: Some(hook), rules }]
 }

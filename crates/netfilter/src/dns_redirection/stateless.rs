@@ -24,7 +24,7 @@ const RESPONSES: &str = "responses";
 const OUTPUT: Hook = Hook::route(HookPoint::Output, -350);
 const PREROUTING: Hook = Hook::filter(HookPoint::Prerouting, -350);
 /// The index of `lo` in every network namespace.
-const LO: u32 = 1;
+const LOOPBACK_INDEX: u32 = 1;
 
 /// Returns the chains that redirect DNS queries, in creation order: a chain comes before the chains that jump to it.
 /// Other packets cost only one comparison in each base chain.
@@ -32,13 +32,14 @@ pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     let mut queries = Vec::new();
     let mut responses = Vec::new();
     for (&address, &socket) in targets {
-        queries.extend(PROTOCOLS.map(|protocol| query(address, socket_for(protocol, socket), protocol)));
-        responses.extend(PROTOCOLS.map(|protocol| response(address, socket_for(protocol, socket), protocol)));
-        responses.push(port_unreachable(address, socket));
+        queries.extend(PROTOCOLS.map(|protocol| query_rule(address, socket_for(protocol, socket), protocol)));
+        responses.extend(PROTOCOLS.map(|protocol| response_rule(address, socket_for(protocol, socket), protocol)));
+        responses.push(port_unreachable_rule(address, socket));
     }
 
     let to_port_53 = Rule::default().is(Selector::DPORT, DNS_PORT.to_be_bytes()).verdict(Verdict::Goto(QUERIES.into()));
-    let from_lo = Rule::default().is(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Goto(RESPONSES.into()));
+    let from_lo =
+        Rule::default().is(Selector::IIF, LOOPBACK_INDEX.to_ne_bytes()).verdict(Verdict::Goto(RESPONSES.into()));
     let chain = |name: &str, hook, rules| Chain { table: TABLE, name: name.into(), hook, rules };
     vec![
         chain(QUERIES, None, queries),
@@ -48,13 +49,13 @@ pub(super) fn chains(targets: &DnsTargets) -> Vec<Chain> {
     ]
 }
 
-fn query(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
+fn query_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().daddr(address.into()).port(protocol, Selector::DPORT, DNS_PORT);
     let rule = rule.set_address(Selector::daddr(Family::of(address)), socket.ip());
     rule.set_port(protocol, Selector::DPORT, socket.port()).comment("to the resolver's socket in this sandbox")
 }
 
-fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
+fn response_rule(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
     let rule = Rule::default().saddr(socket.ip().into()).port(protocol, Selector::SPORT, socket.port());
     let rule = rule.set_address(Selector::saddr(Family::of(address)), address);
     rule.set_port(protocol, Selector::SPORT, DNS_PORT).comment("from the address that was asked")
@@ -63,10 +64,10 @@ fn response(address: IpAddr, socket: SocketAddr, protocol: Protocol) -> Rule {
 /// Returns the rule that rewrites the ICMP error "port unreachable", which the kernel sends while the resolver is not
 /// running. The error quotes the redirected query, so the rule restores the query's original destination. Otherwise the
 /// client would not get the error, and would wait for its timeout.
-fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
+fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     const ICMP_HEADER: u32 = 8;
     // The offset of the checksum in the ICMP header. The kernel updates the checksum when it rewrites a field.
-    const CHECKSUM: Option<u32> = Some(2);
+    const CHECKSUM_OFFSET: Option<u32> = Some(2);
     const IPPROTO_ICMP: u8 = 1;
     const IPPROTO_ICMPV6: u8 = 58;
     const ICMP_DEST_UNREACH: u8 = 3;
@@ -76,13 +77,14 @@ fn port_unreachable(address: IpAddr, socket: SocketAddr) -> Rule {
 
     // An ICMP error quotes the query's IP header. These are the lengths of that header and of its last field, the
     // destination address.
-    let ip_header = if address.is_ipv6() { 40 } else { 20 };
+    let ip_header_length = if address.is_ipv6() { 40 } else { 20 };
     let length = if address.is_ipv6() { 16 } else { 4 };
-    let daddr = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header - length, length };
-    let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header + 2, length: 2 };
+    let daddr = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length - length, length };
+    let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
 
     let error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
     let of_socket = error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
-    let restored = of_socket.set(daddr, octets(address), CHECKSUM).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM);
+    let restored =
+        of_socket.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
     restored.comment("the resolver is not running")
 }

@@ -18,11 +18,11 @@ use crate::foreign::firewalld::ZoneMembers;
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::foreign::iptables_accept;
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
-use crate::foreign::records::has_other_setting;
+use crate::foreign::records::has_other_accept_setting;
 use crate::iptables::programs;
 use crate::nftables::definition::INET;
-use crate::nftables::ruleset::Installed;
-use crate::nftables::{Required, modules, ruleset, upgrade};
+use crate::nftables::ruleset::InstallFindings;
+use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::wire::{Nft, Reply, cache};
 
@@ -39,12 +39,12 @@ pub struct HostFirewall {
     nft: Option<Result<Nft, KernelError>>,
     /// The kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables have the current layout. Empty
     /// after [`HostFirewall::upgrade`] has used them.
-    versions: Vec<Reply>,
+    layout_replies: Vec<Reply>,
     /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether `compare` has found a subnet missing from its firewalld zone. If so, `add_to_zones` adds the subnets
     /// even if cnm has recorded them as added.
-    pub(crate) has_left_zone: bool,
+    pub(crate) is_missing_from_zone: bool,
     /// The subnets and interfaces that the last `install` needs in firewalld's zones. `add_to_zones` adds them after
     /// the host lock is released, because firewalld can be slow.
     pub(crate) planned_members: Vec<ZoneMembers>,
@@ -59,16 +59,16 @@ pub struct HostFirewall {
     pub(crate) has_new_owners: bool,
     /// Whether `install` has found that the network's existing rules were created with another value of
     /// `acceptPublishedPorts`.
-    pub(crate) has_changed_setting: bool,
+    pub(crate) has_changed_accept_setting: bool,
     pub(crate) is_own_address: IsOwnAddress,
     /// Whether firewalld is running. `None` until the first check.
     pub(crate) has_firewalld: Option<bool>,
 }
 
 /// The errors of a kernel without nf_tables.
-const WITHOUT_NFTABLES: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
+const NO_NFTABLES_ERRORS: [i32; 2] = [EINVAL, EPROTONOSUPPORT];
 /// The errors of a kernel without `CONFIG_NF_TABLES_BRIDGE`.
-const WITHOUT_BRIDGES: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
+const NO_BRIDGE_FAMILY_ERRORS: [i32; 3] = [ENOENT, EOPNOTSUPP, EAFNOSUPPORT];
 
 /// The first kernel whose maps can hold values over 16 bytes, which cnm needs for an IPv6 address with a port.
 const OLDEST_KERNEL: (u32, u32) = (5, 8);
@@ -84,14 +84,14 @@ impl HostFirewall {
         Self {
             agent_overlays: Vec::new(),
             nft: None,
-            versions: Vec::new(),
+            layout_replies: Vec::new(),
             has_modules: None,
-            has_left_zone: false,
+            is_missing_from_zone: false,
             planned_members: Vec::new(),
             has_differences: false,
             has_met_loaded_rules: false,
             has_new_owners: false,
-            has_changed_setting: false,
+            has_changed_accept_setting: false,
             is_own_address,
             has_firewalld: None,
         }
@@ -108,22 +108,22 @@ impl HostFirewall {
     /// Returns the socket for nf_tables. `None` if this kernel has no nf_tables, and therefore no rules in it.
     pub(crate) fn nft(&mut self) -> Result<Option<&mut Nft>, KernelError> {
         match self.required_nft() {
-            Err(error) if WITHOUT_NFTABLES.contains(&error.errno) => Ok(None),
+            Err(error) if NO_NFTABLES_ERRORS.contains(&error.errno) => Ok(None),
             result => result.map(Some),
         }
     }
 
     /// Returns the socket for nf_tables. Fails if this kernel has no nf_tables.
     pub(crate) fn required_nft(&mut self) -> Result<&mut Nft, KernelError> {
-        let Self { nft, versions, has_modules, .. } = self;
+        let Self { nft, layout_replies, has_modules, .. } = self;
         let open = || {
             let requests = [&upgrade::REQUESTS[..], &modules::REQUESTS].concat();
             let (mut nft, view) = Nft::open(&requests)?;
             nft.has_cache = cache::is_enabled();
-            *versions = view.replies;
+            *layout_replies = view.replies;
             // The replies to `modules::REQUESTS` say whether cnm's NAT chains exist. An existing chain proves that the
             // kernel has the required modules, so `check_backend` can skip its slow test.
-            let nat_chains = versions.split_off(upgrade::REQUESTS.len());
+            let nat_chains = layout_replies.split_off(upgrade::REQUESTS.len());
             *has_modules = nat_chains.iter().any(Reply::exists).then_some(Ok(()));
             Ok(nft)
         };
@@ -133,11 +133,11 @@ impl HostFirewall {
     /// Upgrades cnm's tables if their layout is outdated. Every verb except CHECK calls this before it reads the
     /// tables.
     pub fn upgrade(&mut self) -> Result<(), KernelError> {
-        // Opening the socket fills `self.versions`.
+        // Opening the socket fills `self.layout_replies`.
         self.nft()?;
-        let versions = std::mem::take(&mut self.versions);
+        let layout_replies = std::mem::take(&mut self.layout_replies);
         let Some(nft) = self.nft()? else { return Ok(()) };
-        for table in upgrade::outdated_tables(&versions) {
+        for table in upgrade::outdated_tables(&layout_replies) {
             if table == INET {
                 // Upgrade cnm's accept rules in other programs' firewalls first. If `table` came first and the process
                 // were killed in between, later calls would see a current `table`, and never upgrade the accept rules.
@@ -161,7 +161,7 @@ impl HostFirewall {
             return Err(KernelError::other("use nftables", message));
         }
         if self.has_modules.is_none() {
-            self.has_modules = Some(modules::find_missing(self.required_nft()?));
+            self.has_modules = Some(modules::check_available(self.required_nft()?));
         }
         self.has_modules.clone().unwrap_or(Ok(()))
     }
@@ -169,7 +169,7 @@ impl HostFirewall {
     /// Creates the chains and set elements that a plugin's requests (`intents`) need in cnm's tables, and the accept
     /// rules in other programs' firewalls.
     pub(crate) fn install_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
-        let mut required = Required::of(owner, intents);
+        let mut required = RequiredObjects::for_intents(owner, intents);
         // On a kernel without nf_tables, omit the optional rule that drops router advertisements instead of failing.
         if self.nft()?.is_none() {
             required.remove_router_advertisements();
@@ -184,12 +184,12 @@ impl HostFirewall {
             required.remove_accepts();
         }
 
-        let admin = intents.iter().find_map(|intent| match intent {
+        let configured_admin_chain = intents.iter().find_map(|intent| match intent {
             Intent::Forward(forwarding) => Some(forwarding.admin_chain.as_str()),
             _ => None,
         });
-        let is_firewall_plugin = admin.is_some();
-        let admin = admin.unwrap_or(ADMIN_CHAIN);
+        let is_firewall_plugin = configured_admin_chain.is_some();
+        let admin_chain = configured_admin_chain.unwrap_or(ADMIN_CHAIN);
         let accepts = required.accepts();
         let mut requests = iptables_accept::requests(&accepts);
         if !accepts.is_empty() {
@@ -199,22 +199,22 @@ impl HostFirewall {
         }
 
         let mut last_replies = Vec::new();
-        let mut accept = |nft: &mut Nft, replies: &[Reply]| {
+        let mut plan_iptables_accepts = |nft: &mut Nft, replies: &[Reply]| {
             last_replies = replies.to_vec();
-            iptables_accept::create(nft, &accepts, replies, admin)
+            iptables_accept::create(nft, &accepts, replies, admin_chain)
         };
         let nft = self.required_nft()?;
-        let mut result = ruleset::install(nft, &required, &requests, &mut accept);
+        let mut result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);
         // If the kernel lacks nftables for bridges, retry without the optional rule that drops router advertisements.
-        if result.as_ref().is_err_and(|error| WITHOUT_BRIDGES.contains(&error.errno))
+        if result.as_ref().is_err_and(|error| NO_BRIDGE_FAMILY_ERRORS.contains(&error.errno))
             && required.remove_router_advertisements()
         {
-            result = ruleset::install(nft, &required, &requests, &mut accept);
+            result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);
         }
 
-        let installed = result.map_err(|error| explain(error, nft))?;
-        self.note(installed);
-        self.has_changed_setting |= is_firewall_plugin && has_other_setting(&accepts, &last_replies);
+        let installed = result.map_err(|error| explain_missing_feature(error, nft))?;
+        self.remember_findings(installed);
+        self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
         // Decide whether the subnet may still lack its accept rules in iptables-legacy. That is the case if its
@@ -222,7 +222,7 @@ impl HostFirewall {
         // (`had_loaded_owners`), because `nft` does not restore iptables-legacy.
         let is_new = installed.has_new_chains || installed.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
-        iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin, state)?;
+        iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
         if !accepts.is_empty() {
             self.plan_zone(&owner.network, intents, &accepts, last_replies.last());
         }
@@ -236,7 +236,10 @@ impl HostFirewall {
         owner: &Owner,
         intents: &[Intent],
     ) -> Result<Vec<RuleConflict>, KernelError> {
-        let required = Required { chains: Required::of(owner, intents).chains, ..Required::default() };
+        let required = RequiredObjects {
+            chains: RequiredObjects::for_intents(owner, intents).chains,
+            ..RequiredObjects::default()
+        };
         if required.chains.is_empty() {
             return Ok(Vec::new());
         }
@@ -244,7 +247,7 @@ impl HostFirewall {
         self.required_nft()?;
         // Skip a table with an earlier release's layout. Its sets have other keys, so it would have to be upgraded
         // first, but this function must change nothing.
-        if upgrade::outdated_tables(&self.versions).any(|table| table == INET) {
+        if upgrade::outdated_tables(&self.layout_replies).any(|table| table == INET) {
             return Ok(Vec::new());
         }
         ruleset::find_conflicts(self.required_nft()?, &required, owner, intents)
@@ -253,24 +256,23 @@ impl HostFirewall {
     /// Installs the nftables rules that drop invalid packets and clamp the TCP MSS, for subnets that the iptables
     /// backend masquerades. Does nothing if the kernel does not support these rules.
     pub(crate) fn install_filter_beside_iptables(&mut self, owner: &Owner, intents: &[Intent]) {
-        let required = Required::filter_beside_iptables(owner, intents);
+        let required = RequiredObjects::filter_beside_iptables(owner, intents);
         let is_supported = kernel_version().is_none_or(|version| version >= OLDEST_KERNEL);
         let Ok(nft) = self.required_nft() else { return };
         if !is_supported {
             return;
         }
 
-        // Pass no extra requests and an empty callback, because other programs' firewalls need no change. Ignore the
-        // error: the iptables backend must also work on kernels that lack nftables modules.
-        let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new())).unwrap_or_default();
-        self.note(installed);
+        // Ignore the error: the iptables backend must also work on kernels that lack nftables modules.
+        let installed = ruleset::install(nft, &required).unwrap_or_default();
+        self.remember_findings(installed);
     }
 
     /// Remembers whether `ruleset::install` has seen signs of stale chains, for a later cleanup:
     ///
     /// - A network or endpoint has started to use another chain, so its configuration may have changed.
     /// - `nft -f` has restored a saved ruleset, which may have chains of deleted containers.
-    pub(crate) const fn note(&mut self, installed: Installed) {
+    pub(crate) const fn remember_findings(&mut self, installed: InstallFindings) {
         self.has_new_owners |= installed.has_new_owners;
         self.has_met_loaded_rules |= installed.had_loaded_owners;
     }
@@ -281,13 +283,13 @@ impl HostFirewall {
         if !self.has_differences || accepts.is_empty() {
             return Ok(());
         }
-        self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, accepts)?)))
+        self.required_nft()?.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, accepts)?)))
     }
 
     /// Returns a message for each chain, set element or accept rule that a plugin's requests (`intents`) need, but that
     /// is missing or different in the kernel.
     pub(crate) fn compare_nftables(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
-        let required = Required::of(owner, intents);
+        let required = RequiredObjects::for_intents(owner, intents);
         if required.is_empty() {
             return Ok(Vec::new());
         }
@@ -305,12 +307,12 @@ impl HostFirewall {
 }
 
 /// If a missing kernel feature has caused `error`, returns an error that names this feature. Otherwise returns `error`.
-pub(crate) fn explain(error: KernelError, nft: &mut Nft) -> KernelError {
+pub(crate) fn explain_missing_feature(error: KernelError, nft: &mut Nft) -> KernelError {
     const LABELS: &str =
         "the rules of published ports need CONFIG_NF_CONNTRACK_LABELS; use the iptables backend on this kernel";
     match error.errno {
         EOPNOTSUPP => KernelError { message: LABELS.into(), ..error },
-        ENOENT => modules::find_missing(nft).err().unwrap_or(error),
+        ENOENT => modules::check_available(nft).err().unwrap_or(error),
         _ => error,
     }
 }

@@ -45,7 +45,7 @@ impl HostFirewall {
 
 /// Checks that the container's network allows ingress ports (`"ingress": true`). Only such a network has an
 /// `ingress-addresses-…` chain for its bridge.
-pub(super) fn check_network(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
+pub(super) fn check_ingress_enabled(nft: &mut Nft, publication: &Publication) -> Result<(), KernelError> {
     let device = publication.device.as_deref().unwrap_or_default();
     let chain = addresses_chain(device, Family::of(publication.target.addr())).name();
     if nft.ask(&[Request::Chain(INET, &chain)])?.replies[0].exists() {

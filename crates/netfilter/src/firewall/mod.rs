@@ -62,7 +62,7 @@ impl Firewall for HostFirewall {
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
         // With the iptables programs, reading and writing the rules are separate commands. No other plugin may change
         // the rules in between.
-        publishing::use_iptables(intents) || self.forwards_by_programs(intents)
+        publishing::use_iptables(intents) || self.may_run_iptables_binaries(intents)
     }
 
     fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {
@@ -73,10 +73,10 @@ impl Firewall for HostFirewall {
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         // Convert cnm's tables first if an earlier release has created them.
         self.upgrade()?;
-        // `install_intents` refills this queue with the subnets and interfaces that `add_to_zones` passes to firewalld.
+        // Forget the subnets and interfaces that an earlier `install` has queued for firewalld's zones, so that
+        // `add_to_zones` adds only what this call needs.
         self.planned_members.clear();
-        // Replace `ForwardingBackend::Auto` with the host's preferred backend.
-        let intents = &self.with_backends(intents);
+        let intents = &self.resolve_auto_backends(intents);
         let result = self.install_intents(owner, intents);
         if has_accept_rules(intents) {
             // Fail on an invalid `cnm-firewall.json` only here, after the rules were installed. So a repair still
@@ -96,7 +96,7 @@ impl Firewall for HostFirewall {
             || self.has_new_owners
             || self.has_met_loaded_rules
             || self.has_differences
-            || self.has_changed_setting;
+            || self.has_changed_accept_setting;
         if may_contradict {
             let has_deleted_chains = self.delete_contradicting(owner, intents)?;
             if has_deleted_chains && is_conflict {
@@ -123,30 +123,30 @@ impl Firewall for HostFirewall {
             // comparison, and an error would keep it from restoring the rules that isolate networks.
             return Ok(vec![error.to_string()]);
         }
-        let intents = self.with_backends(intents);
+        let intents = self.resolve_auto_backends(intents);
         let contradictions = self.find_contradictions(owner, &intents)?;
 
         // Compare masquerading, forwarding and published ports separately. For each of them, the reference plugins'
         // rules also count as correct, because the container may have started before cnm was installed.
-        let (masquerading, rest): (Vec<Intent>, Vec<Intent>) =
+        let (masquerading, other_intents): (Vec<Intent>, Vec<Intent>) =
             intents.into_iter().partition(|intent| matches!(intent, Intent::Masquerade { .. }));
-        let (forwarding, mut rest): (Vec<Intent>, Vec<Intent>) =
-            rest.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
+        let (forwarding, mut other_intents): (Vec<Intent>, Vec<Intent>) =
+            other_intents.into_iter().partition(|intent| matches!(intent, Intent::Forward(_)));
         // Do not require the rule against router advertisements: the kernel may lack nftables for bridges.
-        rest.retain(|intent| *intent != Intent::DropRouterAdvertisements);
+        other_intents.retain(|intent| *intent != Intent::DropRouterAdvertisements);
 
-        let mut differences = self.compare_nftables(owner, &rest)?;
-        if has_vxlan(&rest) {
-            differences.extend(vxlan_senders::compare(self.required_nft()?, &owner.network, &rest)?);
+        let mut differences = self.compare_nftables(owner, &other_intents)?;
+        if has_vxlan(&other_intents) {
+            differences.extend(vxlan_senders::compare(self.required_nft()?, &owner.network, &other_intents)?);
         }
         differences.extend(self.compare_forwarding(owner, &forwarding)?);
-        differences.extend(self.compare_ports(owner, &rest)?);
+        differences.extend(self.compare_ports(owner, &other_intents)?);
 
         let missing = self.compare_nftables(owner, &masquerading)?;
         if !missing.is_empty() && !self.has_reference_masquerading(owner)? {
             differences.extend(missing);
         }
-        let masqueraded = masqueraded(&masquerading, |backend| backend == Backend::Iptables);
+        let masqueraded = collect_masqueraded(&masquerading, |backend| backend == Backend::Iptables);
         if !masqueraded.addresses.is_empty() {
             differences.extend(masquerade::compare(self.nft()?, owner, &masqueraded)?);
         }
@@ -160,13 +160,13 @@ impl Firewall for HostFirewall {
         match plugin {
             PluginRules::Driver => {
                 let mut errors = Errors::default();
-                let mut nft = errors.take(self.nft()).flatten();
+                let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
                     errors.add(ruleset::delete_endpoint(nft, owner, known));
                     errors.add(reference::delete(nft, owner));
                 }
                 // Look for iptables rules whichever backend is configured now: the backend may have changed since ADD.
-                let masqueraded = masqueraded(known.unwrap_or_default(), |_| true);
+                let masqueraded = collect_masqueraded(known.unwrap_or_default(), |_| true);
                 errors.add(masquerade::remove(nft, owner, &masqueraded.addresses));
                 errors.into_result()
             }
@@ -178,8 +178,8 @@ impl Firewall for HostFirewall {
     fn remove_shared(&mut self, network: &str) -> Result<(), KernelError> {
         self.upgrade()?;
         let Some(nft) = self.nft()? else { return Ok(()) };
-        let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
-        ruleset::delete_owners(nft, &is_own, &backends::delete_accepts(network))?;
+        let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
+        ruleset::delete_owners(nft, &is_network_tag, &backends::delete_accepts(network))?;
         vxlan_senders::delete(nft, network)
     }
 
@@ -194,7 +194,7 @@ impl Firewall for HostFirewall {
         match plugin {
             PluginRules::Driver => {
                 let mut errors = Errors::default();
-                let mut nft = errors.take(self.nft()).flatten();
+                let mut nft = errors.ok_or_store(self.nft()).flatten();
                 if let Some(nft) = &mut nft {
                     // `upgrade` skips tables that are marked as current, but an old plugin may have added chains since.
                     errors.add(nft.once_per_generation("upgrade", upgrade_all));
@@ -255,7 +255,7 @@ impl HostFirewall {
         }
         self.install_ports(owner, intents)?;
         self.install_forwarding(owner, intents)?;
-        let masqueraded = masqueraded(intents, |backend| backend == Backend::Iptables);
+        let masqueraded = collect_masqueraded(intents, |backend| backend == Backend::Iptables);
         if masqueraded.addresses.is_empty() {
             return Ok(());
         }
@@ -274,7 +274,7 @@ impl HostFirewall {
 
 /// Collects the addresses from the plugin's masquerading requests. Skips a request if `select` returns false for its
 /// backend.
-fn masqueraded(intents: &[Intent], select: impl Fn(Backend) -> bool) -> Masqueraded {
+fn collect_masqueraded(intents: &[Intent], select: impl Fn(Backend) -> bool) -> Masqueraded {
     let mut masqueraded = Masqueraded::default();
     for intent in intents {
         if let Intent::Masquerade { address, outbound, backend, .. } = intent

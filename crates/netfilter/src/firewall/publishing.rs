@@ -9,10 +9,10 @@ use model::{Backend, Intent, KernelError, Owner, OwnerTag, Publication};
 
 use crate::conntrack;
 use crate::errors::Errors;
-use crate::firewall::host::{HostFirewall, explain};
-use crate::firewall::ingress::check_network;
+use crate::firewall::host::{HostFirewall, explain_missing_feature};
+use crate::firewall::ingress::check_ingress_enabled;
 use crate::iptables;
-use crate::iptables::host_ports::chain_of;
+use crate::iptables::host_ports::dnat_chain;
 use crate::iptables::tables::has_chain;
 use crate::nftables::{self, reference};
 use crate::redirection::Redirection;
@@ -38,17 +38,16 @@ impl HostFirewall {
             let nft = self.required_nft()?;
             for publication in by_nftables.iter().filter(|publication| publication.ingress) {
                 // Fail unless the network has `"ingress": true`, which a port on all hosts of an overlay needs.
-                check_network(nft, publication)?;
+                check_ingress_enabled(nft, publication)?;
             }
 
-            // `of_same_ports` lists the valid DNAT targets of these host ports, including targets in other containers.
-            // `delete_misdirected` keeps the conntrack entries that lead to these targets.
-            let of_same_ports =
-                nftables::ports::install(nft, owner, &by_nftables).map_err(|error| explain(error, nft))?;
+            // The valid redirections include other containers' redirections of the same host ports.
+            let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
+                .map_err(|error| explain_missing_feature(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.
             nftables::ports::conditions::install(nft, owner, &by_nftables)?;
             let redirections: Vec<Redirection> = by_nftables.into_iter().flat_map(Redirection::of).collect();
-            conntrack::delete_misdirected(&redirections, &of_same_ports, self.is_own_address)?;
+            conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
         }
 
         for publication in publications(intents, Backend::Iptables) {
@@ -57,12 +56,12 @@ impl HostFirewall {
             if !publication.may_wait
                 && let Some(nft) = self.nft()?
             {
-                nftables::ports::refuse_held(nft, owner, publication)?;
+                nftables::ports::check_ports_free(nft, owner, publication)?;
             }
-            let mut of_same_ports = iptables::host_ports::install(self.nft()?, owner, publication)?;
+            let mut valid_redirections = iptables::host_ports::install(self.nft()?, owner, publication)?;
             let redirections: Vec<Redirection> = Redirection::of(publication).collect();
-            of_same_ports.extend_from_slice(&redirections);
-            conntrack::delete_misdirected(&redirections, &of_same_ports, self.is_own_address)?;
+            valid_redirections.extend_from_slice(&redirections);
+            conntrack::delete_misdirected(&redirections, &valid_redirections, self.is_own_address)?;
         }
         Ok(())
     }
@@ -88,7 +87,7 @@ impl HostFirewall {
             // Missing rules are no fault if the attachment has rules in the reference plugin's format instead: the
             // container may have started before cnm was installed.
             if !differences.is_empty()
-                && (reference::has_ports(nft, owner)? || has_chain(Some(nft), "nat", &chain_of(owner))?)
+                && (reference::has_ports(nft, owner)? || has_chain(Some(nft), "nat", &dnat_chain(owner))?)
             {
                 differences.clear();
             }
@@ -112,12 +111,11 @@ impl HostFirewall {
 
     /// Deletes the published ports of an attachment from every backend, and the connections to them.
     pub(super) fn remove_ports(&mut self, owner: &Owner) -> Result<(), KernelError> {
-        // Continue after a failure: `take` and `add` collect the errors, and `take` returns a successful value.
         let mut errors = Errors::default();
-        let mut nft = errors.take(self.nft()).flatten();
+        let mut nft = errors.ok_or_store(self.nft()).flatten();
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
-            deleted = errors.take(nftables::ports::delete(nft, &owner.tag())).unwrap_or_default();
+            deleted = errors.ok_or_store(nftables::ports::delete(nft, &owner.tag())).unwrap_or_default();
             errors.add(reference::delete_ports(nft, owner));
         }
         errors.add(iptables::host_ports::remove(nft, owner, &mut deleted));
@@ -134,10 +132,10 @@ impl HostFirewall {
         containers: &HashSet<&str>,
     ) -> Result<(), KernelError> {
         let mut errors = Errors::default();
-        let mut nft = errors.take(self.nft()).flatten();
+        let mut nft = errors.ok_or_store(self.nft()).flatten();
         let mut deleted = Vec::new();
         if let Some(nft) = &mut nft {
-            deleted = errors.take(nftables::ports::remove_invalid(nft, network, valid)).unwrap_or_default();
+            deleted = errors.ok_or_store(nftables::ports::remove_invalid(nft, network, valid)).unwrap_or_default();
         }
         errors.add(iptables::host_ports::remove_invalid(nft, network, &|id| containers.contains(id), &mut deleted));
         errors.add(conntrack::delete_redirected(&deleted));

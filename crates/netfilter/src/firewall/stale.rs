@@ -24,7 +24,7 @@ use crate::foreign::records::{existing_accepts, parse_comment};
 use crate::iptables::tables::{FILTER, Iptables, find_programs};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
-use crate::nftables::features::forward_filter::OWNERS;
+use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::{ENDPOINT_SETS, ingress, owners, ports, ruleset};
 use crate::wire::Nft;
@@ -105,8 +105,8 @@ impl HostFirewall {
     /// Deletes the chains that stem from an earlier configuration of the network. Returns whether any existed.
     pub(super) fn delete_contradicting(&mut self, owner: &Owner, intents: &[Intent]) -> Result<bool, KernelError> {
         let Some(nft) = self.nft()? else { return Ok(false) };
-        let all = nft.elements(&[&CHAIN_OWNERS])?;
-        let stale = owners::find_contradicting(&all, owner, intents);
+        let chain_owners = nft.elements(&[&CHAIN_OWNERS])?;
+        let stale = owners::find_contradicting(&chain_owners, owner, intents);
         if !stale.is_empty() {
             ruleset::delete_owner_elements(
                 nft,
@@ -127,21 +127,21 @@ impl HostFirewall {
         // - `acceptPublishedPorts` is false. Old rules from `iptables-restore` could reopen the ports, and `is_loaded`
         //   cannot detect such rules.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
-        self.has_met_loaded_rules |= all.iter().any(owners::is_loaded) || closes_ports;
+        self.has_met_loaded_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
     }
 
     /// Deletes the rules of an endpoint, whichever plugin has created them.
     fn delete_endpoint(&mut self, tag: &OwnerTag, network: &str) -> Result<(), KernelError> {
-        let is_own = |other: &OwnerTag| other == tag;
+        let is_endpoint_tag = |other: &OwnerTag| other == tag;
         let programs = find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))?;
         // Pass no addresses (`&[]`): they are needed only to find the reference plugin's rules.
-        cni_forward::remove(self.nft()?, &programs, &[], &is_own)?;
+        cni_forward::remove(self.nft()?, &programs, &[], &is_endpoint_tag)?;
 
         let Some(nft) = self.nft()? else { return Ok(()) };
         conntrack::delete_redirected(&ports::delete(nft, tag)?)?;
-        ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&OWNERS]].concat(), &is_own)?;
-        ruleset::delete_owners(nft, &is_own, &delete_accepts(network))
+        ruleset::delete_elements(nft, &[&ENDPOINT_SETS[..], &[&FIREWALL_OWNERS]].concat(), &is_endpoint_tag)?;
+        ruleset::delete_owners(nft, &is_endpoint_tag, &delete_accepts(network))
     }
 }
 
@@ -150,7 +150,7 @@ impl HostFirewall {
 /// cnm records a subnet's accept rules in the name of an empty chain, such as `accept-cni0-10.1.2.0/24`. The rules are
 /// unrecorded if that chain is gone. `comments` holds the comments of the accept rules in iptables.
 fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<Vec<RuleOwner>, KernelError> {
-    for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::takes_rules) {
+    for chain in ForwardChain::list(nft)?.into_iter().filter(ForwardChain::can_hold_native_rules) {
         comments.extend(nft.rules(chain.table, &chain.name)?.into_iter().map(|rule| rule.comment));
     }
     let recorded = existing_accepts(nft)?;
@@ -175,7 +175,10 @@ fn list_unrecorded_subnets(nft: &mut Nft, mut comments: Vec<String>) -> Result<V
 fn delete_unrecorded(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
-        Ok((Some(generation), [other_tables::delete(nft, accepts)?, iptables_accept::delete(nft, accepts)?].concat()))
+        Ok((
+            Some(generation),
+            [other_tables::plan_deletion(nft, accepts)?, iptables_accept::delete(nft, accepts)?].concat(),
+        ))
     })
 }
 

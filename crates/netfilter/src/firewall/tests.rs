@@ -80,7 +80,8 @@ fn as_root_only_an_unsupported_operation_is_explained_by_missing_labels() {
     run_in_new_netns(|| {
         let mut firewall = HostFirewall::new(|_| Ok(false));
         let nft = firewall.required_nft().unwrap();
-        let mut explained = |errno| host::explain(KernelError::new("add a rule", errno, "refused"), nft);
+        let mut explained =
+            |errno| host::explain_missing_feature(KernelError::new("add a rule", errno, "refused"), nft);
         // This kernel has all modules.
         for errno in [1, 2] {
             assert_eq!(explained(errno), KernelError::new("add a rule", errno, "refused"));

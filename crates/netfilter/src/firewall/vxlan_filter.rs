@@ -24,7 +24,7 @@ impl HostFirewall {
     ) -> Result<(), KernelError> {
         self.upgrade()?;
         let was_intact = self.agent_overlays.iter().any(|name| name == network);
-        if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter(vxlan, Vec::new())])? {
+        if !vxlan_senders::needs_install(self.required_nft()?, network, &[filter_intent(vxlan, Vec::new())])? {
             if !was_intact {
                 self.agent_overlays.push(network.to_owned());
             }
@@ -49,12 +49,12 @@ impl HostFirewall {
         // Like ADD, let an encrypted overlay accept packets from the WireGuard device.
         let is_wireguard = |link: &Link| link.index == vxlan.underlay && link.name == ENCRYPTED_UNDERLAY;
         let devices = lock.kernel().select_links(&is_wireguard)?.into_iter().map(|link| link.name).collect();
-        vxlan_senders::install(self.required_nft()?, network, &[filter(vxlan, devices)])
+        vxlan_senders::install(self.required_nft()?, network, &[filter_intent(vxlan, devices)])
     }
 }
 
 /// Describes the filter of an overlay whose control plane is `overlay-agent`.
-const fn filter(vxlan: Vxlan, devices: Vec<String>) -> Intent {
+const fn filter_intent(vxlan: Vxlan, devices: Vec<String>) -> Intent {
     let from = VxlanSenders::Dynamic { control_plane: ControlPlane::OverlayAgent, devices };
     Intent::Vxlan { port: vxlan.port, vni: vxlan.vni, from }
 }

@@ -17,14 +17,14 @@ use crate::foreign::firewalld::{self, Member};
 use crate::foreign::forward_accept::{ForwardAccept, has_accept_rules};
 use crate::foreign::other_tables::{self, FIREWALLD_REQUEST};
 use crate::foreign::records::{
-    ACCEPT_BESIDE_IPTABLES, accepts, has_other_setting, owner_element, records_of, setting_requests,
+    ACCEPT_BESIDE_IPTABLES, accepts, has_other_accept_setting, owner_element, records_of, setting_requests,
 };
 use crate::foreign::{iptables_accept, zones};
-use crate::iptables::cni_forward as iptables;
+use crate::iptables::cni_forward;
 use crate::iptables::programs::{Program, has_legacy_table};
-use crate::nftables::Required;
-use crate::nftables::features::forward_filter::OWNERS;
-use crate::nftables::ruleset::{self, Select};
+use crate::nftables::RequiredObjects;
+use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
+use crate::nftables::ruleset::{self, OwnerFilter};
 use crate::wire::{Nft, Reply, Request, Step};
 
 pub(crate) fn forwardings(intents: &[Intent]) -> impl Iterator<Item = &Forwarding> {
@@ -43,7 +43,7 @@ fn single_addresses(known: &[&Forwarding]) -> Vec<Member> {
 
 impl HostFirewall {
     /// Returns a copy of the intents in which the host's preferred backend replaces [`ForwardingBackend::Auto`].
-    pub(crate) fn with_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
+    pub(crate) fn resolve_auto_backends(&mut self, intents: &[Intent]) -> Vec<Intent> {
         let mut intents = intents.to_vec();
         for intent in &mut intents {
             if let Intent::Forward(forwarding) = intent {
@@ -60,7 +60,7 @@ impl HostFirewall {
     fn forwarding_backend(&mut self, backend: ForwardingBackend) -> ForwardingBackend {
         match backend {
             ForwardingBackend::Auto => self.preferred().into(),
-            named => named,
+            configured => configured,
         }
     }
 
@@ -79,13 +79,13 @@ impl HostFirewall {
 
     /// Whether cnm may have to run `iptables-save` and `iptables-restore` to change the accept rules. The caller then
     /// needs the exclusive host lock, so that no other plugin changes the rules between the two commands.
-    pub(crate) fn forwards_by_programs(&mut self, intents: &[Intent]) -> bool {
+    pub(crate) fn may_run_iptables_binaries(&mut self, intents: &[Intent]) -> bool {
         if !has_accept_rules(intents) {
             return false;
         }
-        let intents = self.with_backends(intents);
+        let intents = self.resolve_auto_backends(intents);
         // Pass an empty network name, container id and interface name: the accept rules do not depend on them.
-        let accepts = Required::of(&Owner::new("", "", ""), &intents).accepts();
+        let accepts = RequiredObjects::for_intents(&Owner::new("", "", ""), &intents).accepts();
         forwardings_by_iptables(&intents).next().is_some()
             || accepts.iter().any(|accept| has_legacy_table(accept.family(), "filter"))
     }
@@ -100,7 +100,7 @@ impl HostFirewall {
         nft.transact(|nft| {
             let generation = nft.generation()?;
             let mut records = records_of(nft, forwarding.device.as_deref())?;
-            let mut steps = other_tables::correct(nft, &accepts(&records))?;
+            let mut steps = other_tables::plan_correction(nft, &accepts(&records))?;
             // `iptables_accept::create` writes rules for whole subnets. Skip the containers with `backend: iptables`,
             // which have separate iptables rules for each address.
             records.retain(|record| record.kind.prefix != ACCEPT_BESIDE_IPTABLES.prefix);
@@ -121,20 +121,19 @@ impl HostFirewall {
     /// backends.
     pub(crate) fn install_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError> {
         for forwarding in forwardings_by_iptables(intents) {
-            iptables::install(self.nft()?, owner, forwarding)?;
+            cni_forward::install(self.nft()?, owner, forwarding)?;
             if let Some(nft) = self.nft()? {
                 // Other programs' nftables tables and firewalld can still drop the packets, so they need accept rules,
                 // too. First create the empty chains in `inet cnm` whose names say which accept rules are needed.
-                let required = Required::beside_iptables(owner, forwarding);
-                // The empty list and the callback add no further look-ups or changes to the transaction.
-                let installed = ruleset::install(nft, &required, &[], &mut |_, _| Ok(Vec::new()))?;
+                let required = RequiredObjects::beside_iptables(owner, forwarding);
+                let installed = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
                 // Remember any sign that the network's configuration has changed, such as another value of
                 // `acceptPublishedPorts`. `Firewall::install` then deletes the chains that contradict the new
                 // configuration.
-                self.has_changed_setting |= has_other_setting(&accepts, &replies);
-                self.note(installed);
+                self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
+                self.remember_findings(installed);
                 self.restore_in_other_tables(&accepts)?;
                 self.plan_zone(&owner.network, intents, &accepts, replies.last());
             }
@@ -147,14 +146,14 @@ impl HostFirewall {
     pub(crate) fn compare_forwarding(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError> {
         let mut differences = self.compare_nftables(owner, intents)?;
         for forwarding in forwardings_by_iptables(intents) {
-            differences.extend(iptables::compare(self.nft()?, forwarding)?);
+            differences.extend(cni_forward::compare(self.nft()?, forwarding)?);
             if let Some(nft) = self.nft()? {
                 // COMPAT(0.1.0-beta): compare only the accept rules in other programs' tables. ADD also creates empty
                 // chains in `inet cnm` whose names describe these rules, but 0.1.0-beta did not.
-                let accepts = Required::beside_iptables(owner, forwarding).accepts();
+                let accepts = RequiredObjects::beside_iptables(owner, forwarding).accepts();
                 differences.extend(other_tables::compare(nft, &accepts)?);
-                let is_stated = forwarding.accepts_published.is_some();
-                if is_stated && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
+                let is_configured = forwarding.accepts_published.is_some();
+                if is_configured && !nft.ask(&setting_requests(&accepts))?.replies.iter().any(Reply::exists) {
                     differences.push("table inet cnm lacks the chain that stores `acceptPublishedPorts`".into());
                 }
                 differences.extend(self.compare_zone(intents, &accepts)?);
@@ -177,11 +176,11 @@ impl HostFirewall {
             // Search iptables even if firewalld runs: with `backend: iptables`, the reference plugin ignores firewalld.
             let mut nft = self.nft()?;
             let replies = match &mut nft {
-                Some(nft) => nft.ask(&iptables::REQUESTS)?.replies,
+                Some(nft) => nft.ask(&cni_forward::REQUESTS)?.replies,
                 None => Vec::new(),
             };
-            let programs = iptables::find(nft.as_deref_mut(), &replies, &[forwarding])?;
-            if !iptables::is_by_reference(nft, &programs, forwarding)? {
+            let programs = cni_forward::find_programs_with_rules(nft.as_deref_mut(), &replies, &[forwarding])?;
+            if !cni_forward::is_by_reference(nft, &programs, forwarding)? {
                 return Ok(false);
             }
         }
@@ -195,16 +194,16 @@ impl HostFirewall {
     /// reference plugin's rules are found by the addresses in these requests.
     pub(crate) fn remove_forwarding(&mut self, owner: &Owner, known: &[Intent]) -> Result<(), KernelError> {
         let tag = owner.tag();
-        let known = self.with_backends(known);
+        let known = self.resolve_auto_backends(known);
         let known: Vec<&Forwarding> = forwardings(&known).collect();
         let element = owner_element(owner);
 
         let mut replies = match self.nft()? {
-            Some(nft) => nft.ask(&[&[Request::Element(&element)], &iptables::REQUESTS[..]].concat())?.replies,
+            Some(nft) => nft.ask(&[&[Request::Element(&element)], &cni_forward::REQUESTS[..]].concat())?.replies,
             None => vec![Reply::Absent],
         };
         let has_elements = replies.remove(0).exists();
-        let programs = iptables::find(self.nft()?, &replies, &known)?;
+        let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &known)?;
         self.delete_forwarding(&owner.network, has_elements, &programs, &known, &|candidate| *candidate == tag)
     }
 
@@ -220,12 +219,15 @@ impl HostFirewall {
 
         let (has_elements, replies) = match self.nft()? {
             Some(nft) => {
-                let has_elements = nft.elements(&[&OWNERS])?.iter().any(|element| ruleset::is_of(element, &select));
-                (has_elements, nft.ask(&iptables::REQUESTS)?.replies)
+                let has_elements = nft
+                    .elements(&[&FIREWALL_OWNERS])?
+                    .iter()
+                    .any(|element| ruleset::has_selected_owner(element, &select));
+                (has_elements, nft.ask(&cni_forward::REQUESTS)?.replies)
             }
             None => (false, Vec::new()),
         };
-        let programs = iptables::find(self.nft()?, &replies, &[])?;
+        let programs = cni_forward::find_programs_with_rules(self.nft()?, &replies, &[])?;
         self.delete_forwarding(network, has_elements, &programs, &[], &select)
     }
 
@@ -239,12 +241,12 @@ impl HostFirewall {
         has_elements: bool,
         programs: &[Program],
         known: &[&Forwarding],
-        select: Select<'_>,
+        select: OwnerFilter<'_>,
     ) -> Result<(), KernelError> {
         let mut errors = Errors::default();
         if has_elements || !programs.is_empty() {
             let _lock = lock_host(LockMode::Exclusive)?;
-            errors.add(iptables::remove(self.nft()?, programs, known, select));
+            errors.add(cni_forward::remove(self.nft()?, programs, known, select));
             if let Some(nft) = self.nft()?
                 && has_elements
             {
@@ -259,12 +261,12 @@ impl HostFirewall {
             if errors.is_empty() {
                 // Delete the endpoints from the set `firewall_owners` last, and only on success. After a failure, the
                 // next DEL or GC learns from this set that rules remain.
-                errors.add(ruleset::delete_elements(nft, &[&OWNERS], select));
+                errors.add(ruleset::delete_elements(nft, &[&FIREWALL_OWNERS], select));
             }
         }
         // The reference plugin adds each container's addresses to the firewalld zone, so remove these, too.
         if !known.is_empty() && self.has_firewalld() {
-            errors.add(zones::remove_single(self.nft()?, &known[0].zone, &single_addresses(known)));
+            errors.add(zones::remove_reference_addresses(self.nft()?, &known[0].zone, &single_addresses(known)));
         }
         errors.into_result()
     }

@@ -63,29 +63,30 @@ pub(crate) struct ChainDefault {
 
 impl ChainDefault {
     /// Finds out where a chain's explicit rules end, and whether the remaining packets of `family` are refused.
-    /// `effects` describes the chain's rules, and `list` reads the chains to which they jump.
+    /// `effects` describes the chain's rules, and `list_effects` reads the chains to which they jump.
     pub(crate) fn find(
         family: Family,
         has_policy_drop: bool,
         effects: &[Effect],
-        list: ListEffects<'_>,
+        list_effects: ListEffects<'_>,
     ) -> Result<Self, KernelError> {
         // Collect the rules before the first rule that refuses every packet.
-        let mut passed = Vec::new();
+        let mut reachable = Vec::new();
         for effect in effects {
             let effect = match effect {
-                Effect::Jump(chain) => effect_of_chain(family, chain, &list(chain)?),
+                Effect::Jump(chain) => effect_of_chain(family, chain, &list_effects(chain)?),
                 other => other.clone(),
             };
             if effect.refuses_all(family) {
                 break;
             }
-            passed.push(effect);
+            reachable.push(effect);
         }
 
-        let start = passed.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
-        let last_explicit = passed[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
-        Ok(Self { start, refuses: has_policy_drop || passed.len() < effects.len(), last_explicit })
+        let start = reachable.iter().rposition(|effect| !effect.may_be_default()).map_or(0, |last| last + 1);
+        let last_explicit =
+            reachable[..start].iter().rposition(|effect| !matches!(effect, Effect::Accept | Effect::Log));
+        Ok(Self { start, refuses: has_policy_drop || reachable.len() < effects.len(), last_explicit })
     }
 
     /// Describes what is wrong with an accept rule at `index` of the chain. Returns `None` if the position is fine.
@@ -130,7 +131,7 @@ mod tests {
     }
 
     fn find(rules: &str) -> ChainDefault {
-        let mut list = |chain: &str| {
+        let mut list_effects = |chain: &str| {
             Ok(effects(match chain {
                 "logdrop" => "log drop",
                 "logging" => "log",
@@ -138,7 +139,7 @@ mod tests {
                 _ => "",
             }))
         };
-        ChainDefault::find(Family::V4, false, &effects(rules), &mut list).unwrap()
+        ChainDefault::find(Family::V4, false, &effects(rules), &mut list_effects).unwrap()
     }
 
     #[test]

@@ -8,7 +8,7 @@ use model::{Family, KernelError};
 
 use crate::firewall::host::HostFirewall;
 use crate::foreign::forward_accept::FORWARD;
-use crate::foreign::iptables_inbound::{Forward, is_ufw_active};
+use crate::foreign::iptables_inbound::{IptablesForward, is_ufw_active};
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
 use crate::foreign::records::parse_comment;
 use crate::iptables::programs::{Program, Variant};
@@ -38,7 +38,7 @@ impl HostFirewall {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
         for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
-                let forward = Forward::read(tables, family)?;
+                let forward = IptablesForward::read(tables, family)?;
                 if forward.default.refuses {
                     let command = if family.is_v6() { "ip6tables" } else { "iptables" };
                     let suffix = if variant == Variant::Legacy { "-legacy" } else { "" };
@@ -56,18 +56,15 @@ impl HostFirewall {
 
 fn list_in_nftables(nft: &mut Nft) -> Result<Vec<DefaultDropChain>, KernelError> {
     let mut chains = Vec::new();
-    // `takes_rules` excludes the chains of firewalld and iptables.
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
-        for family in Family::BOTH.into_iter().filter(|family| chain.sees(*family)) {
-            // `default` describes the chain's policy or catch-all rule. `is_untouched` is true for a VPN kill switch
-            // and for a table in `forbiddenTables`.
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
+        for family in Family::BOTH.into_iter().filter(|family| chain.handles_family(*family)) {
             let (rules, default) = chain.read(nft, family)?;
-            if default.refuses && !chain.is_untouched(nft, family)? {
+            if default.refuses && !chain.is_table_excluded(nft, family)? {
                 // A subnet's accept rules all have the same comment. Two rules accept outgoing packets and their
                 // responses. A third rule exists only if the published ports are open.
                 let by_subnet = rules[..default.start].chunk_by(|rule, next| rule.comment == next.comment);
-                let opening = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
-                let accepts = opening.filter_map(|rules| parse_comment(&rules[0].comment));
+                let with_open_ports = by_subnet.filter(|rules| rules.len() > RULES_WITHOUT_INBOUND);
+                let accepts = with_open_ports.filter_map(|rules| parse_comment(&rules[0].comment));
                 let opened_subnets = accepts.map(|accept| accept.subnet).collect();
                 let name = format!("chain {} of {}", chain.name, chain.table);
                 chains.push(DefaultDropChain { name, family, has_ufw: false, opened_subnets });

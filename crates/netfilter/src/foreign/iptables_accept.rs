@@ -12,7 +12,7 @@
 use model::{Family, KernelError};
 
 use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD, ForwardAccept, UFW_CHAIN, UFW6_CHAIN};
-use crate::foreign::iptables_inbound::{self, Forward, INBOUND, accept_rule, is_forbidden};
+use crate::foreign::iptables_inbound::{self, INBOUND, IptablesForward, accept_rule, is_forbidden};
 use crate::foreign::records::{setting_requests, with_settings, with_settings_from_replies};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward::entry_rules;
@@ -25,7 +25,7 @@ use crate::upgrade::outdated_rules::outdated_subnet_rules;
 use crate::wire::{Nft, Reply, Request, Step};
 
 /// The kernel's use count of a complete subnet chain: its two rules, and the jump to it.
-const USES: usize = 3;
+const COMPLETE_USE_COUNT: usize = 3;
 
 /// Groups accept rules by address family, and omits a family without rules.
 fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&ForwardAccept>)> {
@@ -34,7 +34,7 @@ fn by_family(accepts: &[ForwardAccept]) -> impl Iterator<Item = (Family, Vec<&Fo
 }
 
 /// Returns the two rules of a subnet's chain, and the jump from `CNI-FORWARD` to that chain.
-fn rules(accept: &ForwardAccept) -> [RequiredRule; USES] {
+fn subnet_rules(accept: &ForwardAccept) -> [RequiredRule; COMPLETE_USE_COUNT] {
     let ForwardAccept { device, subnet, chain, .. } = accept;
     let device = device.as_ref().map(|device| format!(" -i {}", quote(device))).unwrap_or_default();
     let responses = accept_rule(accept, Some(Match::Established));
@@ -75,17 +75,21 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
     let mut differences = Vec::new();
     for (family, family_accepts) in by_family(&accepts) {
         let state = states.next().flatten();
-        let uses =
-            states.by_ref().take(family_accepts.len()).map(|state| state.unwrap_or_default().uses as usize).collect();
+        let use_counts = states
+            .by_ref()
+            .take(family_accepts.len())
+            .map(|state| state.unwrap_or_default().use_count as usize)
+            .collect();
         // Skip a family that has neither the chain `FORWARD` nor the iptables binaries.
         if state.is_none() && programs::check(family).is_err() {
             continue;
         }
 
         let tables = &mut Tables::Netlink { nft, family };
-        let mut forward = Forward::with_policy(tables, family, state.is_some_and(|state| state.drops))?;
+        let mut forward =
+            IptablesForward::read_with_policy(tables, family, state.is_some_and(|state| state.has_policy_drop))?;
         forward.has_ufw = Some(has_ufw);
-        let family_differences = find_differences(tables, &forward, &family_accepts, uses)?.into_iter();
+        let family_differences = find_differences(tables, &forward, &family_accepts, use_counts)?.into_iter();
         differences.extend(family_differences.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }
     Ok(differences)
@@ -98,12 +102,12 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
     for (family, family_accepts) in by_family(&with_settings(nft, accepts)?) {
         Iptables::new(Program { variant: Variant::Legacy, family }, None).read(&[FILTER], |tables| {
             if tables.may_drop(FILTER, FORWARD) {
-                let uses = family_accepts
+                let use_counts = family_accepts
                     .iter()
                     .map(|accept| tables.count_uses(FILTER, &accept.chain))
                     .collect::<Result<_, _>>()?;
-                let forward = Forward::read(tables, family)?;
-                let family_differences = find_differences(tables, &forward, &family_accepts, uses)?.into_iter();
+                let forward = IptablesForward::read(tables, family)?;
+                let family_differences = find_differences(tables, &forward, &family_accepts, use_counts)?.into_iter();
                 differences.extend(family_differences.map(|difference| format!("legacy iptables: {difference}")));
             }
             Ok(())
@@ -113,37 +117,35 @@ pub(crate) fn compare_legacy(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result
 }
 
 /// Returns a message for each missing or wrong accept rule in one iptables variant (nft or legacy) and address family.
-/// `uses` holds a count for each subnet's chain: its rules plus the jumps to it.
+/// `use_counts` holds a count for each subnet's chain: its rules plus the jumps to it.
 fn find_differences(
     tables: &mut Tables<'_>,
-    forward: &Forward,
+    forward: &IptablesForward,
     accepts: &[&ForwardAccept],
-    uses: Vec<usize>,
+    use_counts: Vec<usize>,
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
-        // `delete_chains` only plans deletions. An empty plan means that the table has no rules for the subnets.
-        if !delete_chains(tables, accepts)?.is_empty() {
+        if !plan_deletion(tables, accepts)?.is_empty() {
             differences.push(format!("accepts {}, although the table is in forbiddenTables", accepts[0].subnet));
         }
         return Ok(differences);
     }
-    if accepts.iter().any(|accept| accept.precedes_host_rules) && forward.position(CNI_FORWARD).is_none() {
+    if accepts.iter().any(|accept| accept.precedes_host_rules) && forward.jump_index(CNI_FORWARD).is_none() {
         differences.push(format!("the rule of chain {FORWARD} that leads to {CNI_FORWARD} is missing"));
     }
-    for (accept, uses) in accepts.iter().zip(uses).filter(|(accept, _)| accept.precedes_host_rules) {
-        let problem = match uses {
+    for (accept, use_count) in accepts.iter().zip(use_counts).filter(|(accept, _)| accept.precedes_host_rules) {
+        let problem = match use_count {
             0 => "is missing",
-            1..USES => "has lost rules",
+            1..COMPLETE_USE_COUNT => "has lost rules",
             // Tolerate additional rules in the subnet's chain, with one exception: versions before 0.3.0 put a rule
             // there that accepts new connections.
-            _ if uses == USES || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
+            _ if use_count == COMPLETE_USE_COUNT || outdated_subnet_rules(tables, accept)?.is_empty() => continue,
             _ => "opens published ports before the host's own rules can block them",
         };
         differences.push(format!("chain {}, which accepts {}, {problem}", accept.chain, accept.subnet));
     }
-    // `correct` only plans changes, and applies none.
-    differences.extend(forward.correct(tables, accepts)?.differences);
+    differences.extend(forward.plan_correction(tables, accepts)?.differences);
     Ok(differences)
 }
 
@@ -151,23 +153,23 @@ fn find_differences(
 /// [`requests`]. The rules at the beginning of `FORWARD` are created even if nothing drops packets yet, because a
 /// firewall may start later.
 ///
-/// `admin` is the name of the chain for the administrator's own rules, by default `CNI-ADMIN`.
+/// `admin_chain` is the name of the chain for the administrator's own rules, by default `CNI-ADMIN`.
 pub(crate) fn create(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
     replies: &[Reply],
-    admin: &str,
+    admin_chain: &str,
 ) -> Result<Vec<Step>, KernelError> {
     if compare(nft, accepts, replies)?.is_empty() {
         return Ok(Vec::new());
     }
     let accepts = with_settings(nft, accepts)?;
-    plan(nft, &accepts, &|tables, family_accepts| create_missing(tables, family_accepts, admin))
+    plan_steps(nft, &accepts, &|tables, family_accepts| plan_creation(tables, family_accepts, admin_chain))
 }
 
 /// Calls `changes` with the IPv4 subnets and with the IPv6 subnets. Converts the iptables changes that it returns to
 /// the messages of an nf_tables transaction.
-fn plan(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
+fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
         let changes = changes(&mut Tables::Netlink { nft, family }, &family_accepts)?;
@@ -194,53 +196,58 @@ pub(crate) enum SubnetState {
 pub(crate) fn create_in_legacy(
     nft: &mut Nft,
     accepts: &[ForwardAccept],
-    admin: &str,
+    admin_chain: &str,
     state: SubnetState,
 ) -> Result<(), KernelError> {
     by_family(accepts).try_for_each(|(family, family_accepts)| {
         let program = Program { variant: Variant::Legacy, family };
-        let always = state == SubnetState::New && Program::default(family) == program;
-        if !always && !has_legacy_table(family, FILTER) {
+        let is_new_in_default_variant = state == SubnetState::New && Program::default(family) == program;
+        if !is_new_in_default_variant && !has_legacy_table(family, FILTER) {
             return Ok(());
         }
         let family_accepts = with_settings(nft, &Vec::from_iter(family_accepts.into_iter().cloned()))?;
         Iptables::new(program, None).change(&[FILTER], &mut |tables| {
-            let is_needed = always || tables.may_drop(FILTER, FORWARD);
-            if is_needed { create_missing(tables, &Vec::from_iter(&family_accepts), admin) } else { Ok(Vec::new()) }
+            let is_needed = is_new_in_default_variant || tables.may_drop(FILTER, FORWARD);
+            if is_needed {
+                plan_creation(tables, &Vec::from_iter(&family_accepts), admin_chain)
+            } else {
+                Ok(Vec::new())
+            }
         })
     })
 }
 
 /// If `forbiddenTables` lists the table `filter`, plans to delete the subnets' accept rules. Otherwise plans to create
 /// the missing ones.
-fn create_missing(
+fn plan_creation(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
-    admin: &str,
+    admin_chain: &str,
 ) -> Result<Vec<Change>, KernelError> {
     if is_forbidden(accepts[0].family())? {
-        return delete_chains(tables, accepts);
+        return plan_deletion(tables, accepts);
     }
     let needs_cni_forward = accepts.iter().any(|accept| accept.precedes_host_rules);
-    correct(tables, accepts, if needs_cni_forward { entry_rules(admin).into() } else { Vec::new() })
+    plan_correction(tables, accepts, if needs_cni_forward { entry_rules(admin_chain).into() } else { Vec::new() })
 }
 
-/// Plans the changes that create or correct the subnets' accept rules. `entry` holds the jumps to `CNI-FORWARD` and to
-/// the administrator's chain, which are also created if they are missing.
-pub(crate) fn correct(
+/// Plans the changes that create or correct the subnets' accept rules. `required_rules` holds the jumps to
+/// `CNI-FORWARD` and to the administrator's chain, which are also created if they are missing.
+pub(crate) fn plan_correction(
     tables: &mut Tables<'_>,
     accepts: &[&ForwardAccept],
-    mut entry: Vec<RequiredRule>,
+    mut required_rules: Vec<RequiredRule>,
 ) -> Result<Vec<Change>, KernelError> {
-    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, accepts)?.changes;
-    entry.extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| rules(accept)));
-    let missing = tables.missing(entry)?;
+    let mut changes = IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, accepts)?.changes;
+    required_rules
+        .extend(accepts.iter().filter(|accept| accept.precedes_host_rules).flat_map(|accept| subnet_rules(accept)));
+    let missing = tables.missing(required_rules)?;
     changes.extend(tables.create(missing)?);
     for accept in accepts {
         changes.extend(outdated_subnet_rules(tables, accept)?.into_iter().map(|rule| Change::Delete(FILTER, rule)));
     }
     // Move the deletions to the end, because they would shift the positions of new rules.
-    Change::delete_last(&mut changes);
+    Change::move_deletions_to_end(&mut changes);
     Ok(changes)
 }
 
@@ -260,13 +267,13 @@ pub(crate) fn list_comments(tables: &mut Tables<'_>) -> Result<Vec<String>, Kern
 pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     for (family, family_accepts) in by_family(accepts) {
         let mut iptables = Iptables::new(Program { variant: Variant::Legacy, family }, None);
-        iptables.change(&[FILTER], &mut |tables| delete_chains(tables, &family_accepts))?;
+        iptables.change(&[FILTER], &mut |tables| plan_deletion(tables, &family_accepts))?;
     }
-    plan(nft, accepts, &delete_chains)
+    plan_steps(nft, accepts, &plan_deletion)
 }
 
-fn delete_chains(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
-    let mut changes = iptables_inbound::delete(tables, accepts)?;
+fn plan_deletion(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
+    let mut changes = iptables_inbound::plan_deletion(tables, accepts)?;
     for ForwardAccept { chain, .. } in accepts {
         if tables.has_chain(FILTER, chain)? {
             let jumps = tables.jumps(FILTER, &[CNI_FORWARD], chain)?.into_iter();
@@ -290,14 +297,14 @@ mod tests {
         let accepts = ["10.1.2.0/24", "10.1.3.0/24"].map(accept);
         let accepts: Vec<&ForwardAccept> = accepts.iter().collect();
         let mut tables = Tables::parse("");
-        let changes = create_missing(&mut tables, &accepts, "MINE").unwrap();
+        let changes = plan_creation(&mut tables, &accepts, "MINE").unwrap();
         tables.apply(changes);
         assert!(tables.has_chain(FILTER, "MINE").unwrap() && tables.texts(FILTER, CNI_FORWARD).len() == 3);
-        assert_eq!(create_missing(&mut tables, &accepts, "MINE").unwrap(), []);
-        let changes = delete_chains(&mut tables, &accepts[..1]).unwrap();
+        assert_eq!(plan_creation(&mut tables, &accepts, "MINE").unwrap(), []);
+        let changes = plan_deletion(&mut tables, &accepts[..1]).unwrap();
         tables.apply(changes);
         assert!(!tables.has_chain(FILTER, &accepts[0].chain).unwrap());
-        assert_eq!(tables.texts(FILTER, &accepts[1].chain).len(), USES - 1);
-        assert_eq!(delete_chains(&mut tables, &accepts[..1]).unwrap(), []);
+        assert_eq!(tables.texts(FILTER, &accepts[1].chain).len(), COMPLETE_USE_COUNT - 1);
+        assert_eq!(plan_deletion(&mut tables, &accepts[..1]).unwrap(), []);
     }
 }

@@ -31,7 +31,7 @@ use crate::upgrade::allow_lists::has_old_allow_list;
 pub(crate) const INBOUND: &str = "CNM-INBOUND";
 
 /// The iptables chain `FORWARD`: its rules, and what it does with packets that no explicit rule matches.
-pub(crate) struct Forward {
+pub(crate) struct IptablesForward {
     pub(crate) rules: Vec<ListedRule>,
     pub(crate) default: ChainDefault,
     /// Whether ufw is active. `None` if that has not been looked up yet.
@@ -46,14 +46,14 @@ pub(crate) struct Correction {
     pub(crate) changes: Vec<Change>,
 }
 
-impl Forward {
+impl IptablesForward {
     pub(crate) fn read(tables: &mut Tables<'_>, family: Family) -> Result<Self, KernelError> {
         let has_policy_drop = tables.has_policy_drop(FILTER, FORWARD)?;
-        Self::with_policy(tables, family, has_policy_drop)
+        Self::read_with_policy(tables, family, has_policy_drop)
     }
 
     /// Reads the rules of the chain `FORWARD`. `has_policy_drop` says whether the chain's policy is `DROP`.
-    pub(crate) fn with_policy(
+    pub(crate) fn read_with_policy(
         tables: &mut Tables<'_>,
         family: Family,
         has_policy_drop: bool,
@@ -73,20 +73,20 @@ impl Forward {
     }
 
     /// Returns the index of the first rule that jumps to a chain.
-    pub(crate) fn position(&self, chain: &str) -> Option<usize> {
+    pub(crate) fn jump_index(&self, chain: &str) -> Option<usize> {
         self.rules.iter().position(|listed| listed.rule.jump() == Some(chain))
     }
 
     /// Plans the changes that restore each subnet's `CNM-IN-…` chain, and that put the jump to [`INBOUND`] in its
     /// correct place in `FORWARD`.
-    pub(crate) fn correct(
+    pub(crate) fn plan_correction(
         &self,
         tables: &mut Tables<'_>,
         accepts: &[&ForwardAccept],
     ) -> Result<Correction, KernelError> {
         let mut correction = Correction::default();
         // Nothing to do if `FORWARD` accepts by default, and has no jump to CNM-INBOUND from an earlier call.
-        if !self.default.refuses && self.position(INBOUND).is_none() {
+        if !self.default.refuses && self.jump_index(INBOUND).is_none() {
             return Ok(correction);
         }
 
@@ -133,10 +133,10 @@ impl Forward {
             }
         }
 
-        let problem = match self.position(INBOUND) {
+        let problem = match self.jump_index(INBOUND) {
             // A rule before the jump to CNI-FORWARD drops all packets, including the containers' responses. Accepting
             // inbound connections would be useless, so do not add or move the jump to CNM-INBOUND.
-            _ if self.position(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
+            _ if self.jump_index(CNI_FORWARD).is_some_and(|index| index >= self.default.start) => None,
             Some(index) => self.default.find_misplacement(index),
             None => needs_jump.then_some("missing"),
         };
@@ -190,7 +190,7 @@ impl Forward {
     /// can drop them.
     pub(crate) fn opened_subnets(&self, tables: &mut Tables<'_>) -> Result<Vec<IpNet>, KernelError> {
         let mut subnets = Vec::new();
-        if self.position(INBOUND).is_some_and(|index| index < self.default.start) {
+        if self.jump_index(INBOUND).is_some_and(|index| index < self.default.start) {
             for chain in tables.rules(FILTER, INBOUND, &|_| true)?.iter().filter_map(|listed| listed.rule.jump()) {
                 // The last rule of a subnet's chain accepts the inbound connections, so its `-d` is the subnet.
                 let last = tables.rules(FILTER, chain, &|_| true)?.pop();
@@ -225,8 +225,8 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
 /// Returns the rule that accepts packets to a subnet. `state` restricts it to a conntrack state.
 pub(crate) fn accept_rule(accept: &ForwardAccept, state: Option<Match>) -> Rule {
     Rule {
-        destination: Some(Condition { not: false, value: accept.subnet }),
-        out_interface: accept.device.clone().map(|value| Condition { not: false, value }),
+        destination: Some(Condition { is_negated: false, value: accept.subnet }),
+        out_interface: accept.device.clone().map(|value| Condition { is_negated: false, value }),
         matches: Vec::from_iter(state),
         target: Some(Target::Accept),
         ..Rule::default()
@@ -245,13 +245,13 @@ fn required_rules(accept: &ForwardAccept) -> Vec<Rule> {
     if accept.precedes_host_rules {
         return vec![inbound];
     }
-    let source = Some(Condition { not: false, value: accept.subnet });
+    let source = Some(Condition { is_negated: false, value: accept.subnet });
     let outbound = Rule { source, target: Some(Target::Accept), ..Rule::default() };
     vec![outbound, accept_rule(accept, Some(Match::Established)), inbound]
 }
 
 /// Plans to delete the subnets' `CNM-IN-…` chains, and [`INBOUND`] if no other subnet uses it.
-pub(crate) fn delete(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
+pub(crate) fn plan_deletion(tables: &mut Tables<'_>, accepts: &[&ForwardAccept]) -> Result<Vec<Change>, KernelError> {
     let mut chains = Vec::new();
     for chain in accepts.iter().map(|accept| accept.inbound_chain()) {
         if tables.has_chain(FILTER, &chain)? && !chains.contains(&chain) {

@@ -4,9 +4,9 @@
 //! A chain's *default* is its first rule that refuses every packet, or else its policy. cnm's rules belong just before
 //! the default, so that the host's explicit rules decide first.
 //!
-//! The accept rules let a container subnet's packets through (see `rules`). cnm keeps them out of a table that also
-//! drops the host's own outgoing packets by default. Such a table is probably a VPN's *kill switch*, which containers
-//! must not bypass. `allowedTables` and `forbiddenTables` in `cnm-firewall.json` override this guess.
+//! The accept rules let a container subnet's packets through (see `accept_rules`). cnm keeps them out of a table that
+//! also drops the host's own outgoing packets by default. Such a table is probably a VPN's *kill switch*, which
+//! containers must not bypass. `allowedTables` and `forbiddenTables` in `cnm-firewall.json` override this guess.
 
 use firewall_settings::FirewallSettings;
 use model::{Family, KernelError};
@@ -33,7 +33,7 @@ pub(crate) struct ForwardChain {
     has_policy_drop: bool,
     /// The output chains of the same table. If one of them drops packets by its policy or a catch-all rule, cnm takes
     /// the table for a VPN's kill switch.
-    outputs: Vec<ListedChain>,
+    output_chains: Vec<ListedChain>,
 }
 
 impl ForwardChain {
@@ -42,11 +42,17 @@ impl ForwardChain {
         let chains = nft.chains(None)?;
         let of_hook = |hook: Hook| chains.iter().filter(move |chain| chain.has_hook(hook));
         let forwarding = of_hook(Hook::FORWARD).filter_map(|chain| {
-            let table = Table::read(TableFamily::of_ip(chain.family)?, chain.table.clone());
-            let outputs = of_hook(Hook::OUTPUT).filter(|one| one.family == chain.family && one.table == chain.table);
+            let table = Table::with_name(TableFamily::of_ip(chain.family)?, chain.table.clone());
+            let output_chains =
+                of_hook(Hook::OUTPUT).filter(|output| output.family == chain.family && output.table == chain.table);
             let name = chain.name.clone();
-            let has_policy_drop = chain.state.drops;
-            (table != INET).then(|| Self { table, name, has_policy_drop, outputs: outputs.cloned().collect() })
+            let has_policy_drop = chain.state.has_policy_drop;
+            (table != INET).then(|| Self {
+                table,
+                name,
+                has_policy_drop,
+                output_chains: output_chains.cloned().collect(),
+            })
         });
         Ok(forwarding.collect())
     }
@@ -60,8 +66,8 @@ impl ForwardChain {
     ///
     /// False for the tables of iptables and firewalld. For other tables, `allowedTables` and `forbiddenTables` decide.
     /// A table in neither list is left alone if it looks like a VPN's kill switch.
-    pub(crate) fn is_untouched(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
-        if !self.takes_rules() {
+    pub(crate) fn is_table_excluded(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
+        if !self.can_hold_native_rules() {
             return Ok(false);
         }
         if let Some(is_allowed) = FirewallSettings::read()?.allows_rules_in(&self.table) {
@@ -72,8 +78,8 @@ impl ForwardChain {
 
     /// Whether the chain's table also drops the host's own outgoing packets by default, like the kill switch of a VPN.
     fn is_kill_switch(&self, nft: &mut Nft, family: Family) -> Result<bool, KernelError> {
-        for chain in &self.outputs {
-            let (_, default) = read_chain(nft, self.table, &chain.name, family, chain.state.drops)?;
+        for chain in &self.output_chains {
+            let (_, default) = read_chain(nft, self.table, &chain.name, family, chain.state.has_policy_drop)?;
             if default.refuses {
                 return Ok(true);
             }
@@ -86,12 +92,12 @@ impl ForwardChain {
     /// Newer versions of firewalld let no other program add rules to their table, so cnm uses a zone instead.
     /// firewalld's second table, `firewalld_policy_drop`, is meant to drop everything during a reload and in panic
     /// mode.
-    pub(crate) fn takes_rules(&self) -> bool {
+    pub(crate) fn can_hold_native_rules(&self) -> bool {
         !self.table.name.starts_with(FIREWALLD.name) && !self.is_of_iptables()
     }
 
     /// Whether packets of a family pass the chain.
-    pub(crate) fn sees(&self, family: Family) -> bool {
+    pub(crate) fn handles_family(&self, family: Family) -> bool {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
 
@@ -121,43 +127,45 @@ pub(crate) const RULES_WITHOUT_INBOUND: usize = 2;
 /// Compares cnm's accept rules with the rules that `accepts` requires. Returns a message for each difference, and the
 /// steps that correct the rules. This needs a slow dump of all chains, so normally only the first ADD in a subnet does
 /// it.
-fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
+fn compare_and_plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<Step>), KernelError> {
     if accepts.is_empty() {
         return Ok(Default::default());
     }
     let mut differences = Vec::new();
     let mut additions = Vec::new();
     let mut deletions = Vec::new();
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
         let ForwardChain { table, name, .. } = chain;
-        // `with_settings` fills in each subnet's `acceptPublishedPorts`.
-        for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.sees(accept.family())) {
-            let (all, default) = chain.read(nft, accept.family())?;
-            let is_forbidden = chain.is_untouched(nft, accept.family())?;
-            let wanted = if is_forbidden { Vec::new() } else { rules(accept, table.family) };
-            let existing = Vec::from_iter((0..all.len()).filter(|index| all[*index].comment == accept.comment));
+        for accept in with_settings(nft, accepts)?.iter().filter(|accept| chain.handles_family(accept.family())) {
+            let (chain_rules, default) = chain.read(nft, accept.family())?;
+            let is_forbidden = chain.is_table_excluded(nft, accept.family())?;
+            let wanted = if is_forbidden { Vec::new() } else { accept_rules(accept, table.family) };
+            let accept_indexes =
+                Vec::from_iter((0..chain_rules.len()).filter(|index| chain_rules[*index].comment == accept.comment));
 
             let subnet = accept.subnet;
-            let difference = if is_forbidden && !existing.is_empty() {
+            let difference = if is_forbidden && !accept_indexes.is_empty() {
                 format!(
                     "accepts {subnet}, although the table blocks the host's own packets or is in forbiddenTables; \
                      cnm must keep no rules in such a table"
                 )
-            } else if existing.len() > wanted.len() {
+            } else if accept_indexes.len() > wanted.len() {
                 format!("has more of cnm's accept rules for {subnet} than the setting acceptPublishedPorts requires")
-            } else if let Some(place) = existing.iter().find_map(|index| default.find_misplacement(*index)) {
+            } else if let Some(place) = accept_indexes.iter().find_map(|index| default.find_misplacement(*index)) {
                 format!("accepts {subnet} {place}")
-            } else if default.refuses && existing.len() < wanted.len() {
+            } else if default.refuses && accept_indexes.len() < wanted.len() {
                 format!("drops {subnet}: the rules that accept it are missing")
             } else {
                 continue;
             };
 
             differences.push(format!("chain {name} of {table} {difference}"));
-            deletions.extend(existing.iter().map(|index| Step::DeleteRule(*table, name.clone(), all[*index].handle)));
+            deletions.extend(
+                accept_indexes.iter().map(|index| Step::DeleteRule(*table, name.clone(), chain_rules[*index].handle)),
+            );
             if default.refuses {
                 // All rules are inserted at the same position, so insert them in reverse order.
-                additions.extend(wanted.into_iter().rev().map(|rule| match all[..default.start].last() {
+                additions.extend(wanted.into_iter().rev().map(|rule| match chain_rules[..default.start].last() {
                     Some(previous) => Step::AddRuleAfter(*table, name.clone(), previous.handle, rule),
                     None => Step::InsertRule(*table, name.clone(), rule),
                 }));
@@ -172,20 +180,20 @@ fn plan(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<(Vec<String>, Vec<St
 ///
 /// Missing rules are created, and misplaced rules are moved. Surplus rules are deleted, for example from a table in
 /// `forbiddenTables`.
-pub(crate) fn correct(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    plan(nft, accepts).map(|(_, steps)| steps)
+pub(crate) fn plan_correction(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+    compare_and_plan(nft, accepts).map(|(_, steps)| steps)
 }
 
 /// Returns a message for each chain in which cnm's accept rules are missing, misplaced or surplus.
 pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<String>, KernelError> {
-    plan(nft, accepts).map(|(differences, _)| differences)
+    compare_and_plan(nft, accepts).map(|(differences, _)| differences)
 }
 
 /// Returns the steps that delete the accept rules. Does not read `cnm-firewall.json`, so that DEL works even if that
 /// file is invalid.
-pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
+pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
-    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.takes_rules()) {
+    for chain in ForwardChain::list(nft)?.iter().filter(|chain| chain.can_hold_native_rules()) {
         let mut rules = nft.rules(chain.table, &chain.name)?;
         rules.retain(|rule| accepts.iter().any(|accept| accept.comment == rule.comment));
         steps.extend(rules.into_iter().map(|rule| Step::DeleteRule(chain.table, rule.chain, rule.handle)));
@@ -197,25 +205,27 @@ pub(crate) fn delete(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<Vec<Ste
 /// also accept new connections to the subnet.
 ///
 /// `ct status dnat` matches connections to published ports.
-fn rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
+fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {
     let family = accept.family();
-    let (mut from, mut to) = match &accept.device {
+    let (mut from_subnet, mut to_subnet) = match &accept.device {
         Some(device) => (Rule::default().iifname(device), Rule::default().oifname(device)),
         None => (Rule::default(), Rule::default()),
     };
     // Match `meta nfproto` only in an `inet` table. nft(8) 1.0.6 aborts when it lists this match in an `ip` or `ip6`
     // table.
     if table == TableFamily::Inet {
-        from = from.family(family);
-        to = to.family(family);
+        from_subnet = from_subnet.family(family);
+        to_subnet = to_subnet.family(family);
     }
 
-    let to = to.address(Selector::daddr(family), accept.subnet, Operator::Equal);
-    let from = from.address(Selector::saddr(family), accept.subnet, Operator::Equal);
+    let to_subnet = to_subnet.address(Selector::daddr(family), accept.subnet, Operator::Equal);
+    let from_subnet = from_subnet.address(Selector::saddr(family), accept.subnet, Operator::Equal);
     let rules = match (accept.accepts_published, accept.inbound) {
-        (Some(false), _) => vec![from, to.established()],
-        (_, InboundConnections::Redirected) => vec![from, to.clone().established(), to.redirected()],
-        (_, InboundConnections::All) => vec![from, to.clone(), to.redirected()],
+        (Some(false), _) => vec![from_subnet, to_subnet.established()],
+        (_, InboundConnections::Redirected) => {
+            vec![from_subnet, to_subnet.clone().established(), to_subnet.redirected()]
+        }
+        (_, InboundConnections::All) => vec![from_subnet, to_subnet.clone(), to_subnet.redirected()],
     };
     rules.into_iter().map(|rule| rule.verdict(Verdict::Accept).comment(&accept.comment)).collect()
 }

@@ -15,8 +15,8 @@ use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses
 
 use crate::foreign::firewalld::Member;
 use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
-use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, marks};
-use crate::nftables::features::forward_filter::{MINIMAL_BASE, OWNERS, ZONED};
+use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, hash_to_key};
+use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNETS, MINIMAL_BASE};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
 use crate::wire::{Element, Key, Nft, Reply, Request};
 
@@ -41,17 +41,17 @@ pub(crate) static ACCEPT_BESIDE_IPTABLES: ChainKind = ChainKind { prefix: "nftac
 
 const ACCEPT_KINDS: [&ChainKind; 3] = [&ACCEPT, &ACCEPT_ALL, &ACCEPT_BESIDE_IPTABLES];
 /// The chain name suffixes that store `acceptPublishedPorts`: `//outbound` for false, `//published` for true.
-const OUTBOUND: &str = "outbound";
-const PUBLISHED: &str = "published";
+const OUTBOUND_SUFFIX: &str = "outbound";
+const PUBLISHED_SUFFIX: &str = "published";
 /// The suffix `//last` in a marker chain's name. It means that all of cnm's accept rules for the subnet, inbound and
 /// outbound, go after the administrator's explicit rules.
-const LAST: &str = "last";
+const LAST_SUFFIX: &str = "last";
 
 /// Returns the marker chain for a routed subnet ([`Intent::AcceptRouted`](model::Intent)). Its accept rules go after
 /// the administrator's explicit rules.
 pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
     // The empty interface name makes the rules apply to every interface.
-    SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST.to_owned()])
+    SharedChain::of_subnet(&ACCEPT, "", subnet).with_arguments([LAST_SUFFIX.to_owned()])
 }
 
 /// Returns the accept rules that a chain name like `accept-cni0-10.1.2.0/24` describes. `None` for other kinds of
@@ -69,12 +69,12 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
-        setting_chains.extend([(name(OUTBOUND), false), (name(PUBLISHED), true)]);
+        setting_chains.extend([(name(OUTBOUND_SUFFIX), false), (name(PUBLISHED_SUFFIX), true)]);
     }
     Some(ForwardAccept {
         setting_chains,
-        accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND),
-        precedes_host_rules: chain.arguments != [LAST],
+        accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND_SUFFIX),
+        precedes_host_rules: chain.arguments != [LAST_SUFFIX],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
     })
 }
@@ -97,7 +97,7 @@ pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
 
 /// Whether the option `acceptPublishedPorts` has changed. `accepts` has the wanted value, and the `replies` to
 /// [`setting_requests`] show the value that is stored in the kernel.
-pub(crate) fn has_other_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
+pub(crate) fn has_other_accept_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
     let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(replies);
     chains.any(|((_, value), reply)| reply.exists() && accepts[0].accepts_published != Some(*value))
 }
@@ -114,16 +114,16 @@ pub(crate) fn with_settings_from_replies(
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
         // A chain's name stores the network's `acceptPublishedPorts`. If one chain says true and another says false,
         // `min` chooses false.
-        let mut of_network = existing.map(|((_, value), _)| *value).min();
+        let mut network_setting = existing.map(|((_, value), _)| *value).min();
         if accept.subnet == ingress_addresses(accept.family()) {
             // `accept.subnet` is the routing mesh's address range (240.0.0.0/4 for IPv4), not the network's subnet. The
             // chain that stores `acceptPublishedPorts` is named after the network's subnet, so the look-up above cannot
             // find it. Search by the interface name instead.
             let records = accepts(&records_of(nft, accept.device.as_deref())?);
-            of_network = records.iter().filter_map(|record| record.accepts_published).min();
+            network_setting = records.iter().filter_map(|record| record.accepts_published).min();
         }
-        let of_host = FirewallSettings::read()?.accepts_published;
-        accept.accepts_published = accept.accepts_published.or(of_network).or(of_host);
+        let host_setting = FirewallSettings::read()?.accepts_published;
+        accept.accepts_published = accept.accepts_published.or(network_setting).or(host_setting);
     }
     Ok(complete)
 }
@@ -162,14 +162,14 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
 /// With `forwarding.shared`, the rules cover the address's whole subnet.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
-    let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED } else { OUTBOUND });
+    let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED_SUFFIX } else { OUTBOUND_SUFFIX });
     SharedChain::of_subnet(kind, forwarding.device.as_deref().unwrap_or_default(), subnet)
         .with_arguments(argument.map(str::to_owned))
 }
 
 /// Returns the chains that the `firewall` plugin needs for an attachment: one for its `ingressPolicy`, and for each
 /// address an empty chain whose name says which accept rules the address needs in other programs' firewalls.
-pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
+pub(crate) fn firewall_plugin_chains(forwarding: &Forwarding) -> Vec<SharedChain> {
     let device = forwarding.device.as_deref();
     let policy = match forwarding.ingress {
         Ingress::Open => None,
@@ -186,16 +186,15 @@ pub(crate) fn chains(forwarding: &Forwarding) -> Vec<SharedChain> {
 /// The set lists the endpoints that have their own firewall chains instead of sharing their network's. DEL does the
 /// slow search for such chains only if the endpoint is in the set.
 pub(crate) fn owner_element(owner: &Owner) -> Element {
-    // `marks` encodes the hash as values of the nftables type `mark`, the set's key type.
-    let key = marks(&OwnerTag::short_hash(&owner.tag().to_string()));
-    Element { comment: owner.comment(), ..Element::new(&OWNERS, key) }
+    let key = hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string()));
+    Element { comment: owner.comment(), ..Element::new(&FIREWALL_OWNERS, key) }
 }
 
 /// Returns the set element with which cnm remembers that it has added a subnet or interface to a firewalld zone.
 ///
 /// The key includes `handle`, the handle of firewalld's nftables table. A reload of firewalld discards the addition and
 /// changes the handle, so the old element stops matching.
-pub(crate) fn zoned_element(handle: u64, member: &Member) -> Element {
+pub(crate) fn zone_member_element(handle: u64, member: &Member) -> Element {
     let key = Key::default().bytes(&(handle as u32).to_ne_bytes());
-    Element::new(&ZONED, key.bytes(&marks(&OwnerTag::short_hash(&member.name())).done()))
+    Element::new(&FIREWALLD_SUBNETS, key.bytes(&hash_to_key(&OwnerTag::short_hash(&member.name())).into_bytes()))
 }

@@ -4,7 +4,7 @@
 //! of firewalld. A call can take many seconds, so it never runs under the host lock, for which other plugin calls would
 //! have to wait. Each subnet or interface has its own lock instead.
 //!
-//! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` (`ZONED`) has an element for
+//! A member is a subnet or an interface in a zone. The nftables set `firewalld_subnets` has an element for
 //! each member that cnm has added. Removal takes two steps, so that it survives SIGKILL. First, the transaction that
 //! deletes the network's rules marks the element as "leaving". Then cnm calls firewalld, and deletes the element.
 //!
@@ -22,13 +22,13 @@ use crate::firewall::host::HostFirewall;
 use crate::foreign::firewalld::{self, Member, ZoneMembers};
 use crate::foreign::forward_accept::ForwardAccept;
 use crate::foreign::other_tables::FIREWALLD_REQUEST;
-use crate::foreign::records::{existing_accepts, zoned_element};
-use crate::nftables::features::forward_filter::ZONED;
+use crate::foreign::records::{existing_accepts, zone_member_element};
+use crate::nftables::features::forward_filter::FIREWALLD_SUBNETS;
 use crate::wire::cache::Cache;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// The default firewalld zone for the subnets of containers.
-const ZONE: &str = "trusted";
+const DEFAULT_ZONE: &str = "trusted";
 /// The prefix of the comment `zone <name>`, which records the firewalld zone on an element of the set
 /// `firewalld_subnets`. cnm 0.1.0 wrote no such comment.
 const ZONE_COMMENT: &str = "zone ";
@@ -37,21 +37,28 @@ const ZONE_COMMENT: &str = "zone ";
 const LEAVING_COMMENT: &str = "leaving ";
 /// The bit in a `firewalld_subnets` key that marks a subnet for removal from its firewalld zone. ADD looks up only
 /// unmarked keys, so it treats such a subnet as absent from the zone.
-const LEAVING_HANDLE: u32 = 1 << 31;
+const LEAVING_BIT: u32 = 1 << 31;
 
 /// Caches which subnets and interfaces firewalld has reported as missing from their zone. The cache is valid until the
 /// nftables ruleset changes. That is enough, because firewalld changes its nftables table whenever a zone changes.
 static DIFFERENCES: Cache<(String, Vec<Member>), String> = Cache::new();
 
-/// Returns the configured zone, and whether the configuration explicitly selects the firewalld backend.
-fn zone(intents: &[Intent]) -> (&str, bool) {
-    let mut zones = intents.iter().filter_map(|intent| match intent {
-        Intent::Forward(forwarding) => {
-            Some((&*forwarding.zone, forwarding.forwarding_backend == ForwardingBackend::Firewalld))
+/// The firewalld zone for a network's subnets and interfaces.
+struct ZoneSetting<'a> {
+    zone: &'a str,
+    /// Whether the network's configuration explicitly selects the firewalld backend.
+    requires_firewalld: bool,
+}
+
+/// Returns the zone from the `firewall` plugin's request, or the default zone if `intents` has no such request.
+fn zone_setting(intents: &[Intent]) -> ZoneSetting<'_> {
+    for intent in intents.iter().rev() {
+        if let Intent::Forward(forwarding) = intent {
+            let requires_firewalld = forwarding.forwarding_backend == ForwardingBackend::Firewalld;
+            return ZoneSetting { zone: &forwarding.zone, requires_firewalld };
         }
-        _ => None,
-    });
-    zones.next_back().unwrap_or((ZONE, false))
+    }
+    ZoneSetting { zone: DEFAULT_ZONE, requires_firewalld: false }
 }
 
 /// Returns what must be in the firewalld zone: the subnets for which cnm has accept rules (`accepts`), and the bridges
@@ -60,7 +67,7 @@ fn zone(intents: &[Intent]) -> (&str, bool) {
 /// With `ingress` (the routing mesh), any host forwards a published port's packets over the overlay. They keep the
 /// client's source address, so they match none of the subnets. With `bridge-nf-call-iptables`, firewalld sees them
 /// crossing the bridge, and can assign them to the zone only by the interface.
-fn members(accepts: &[ForwardAccept]) -> Vec<Member> {
+fn required_members(accepts: &[ForwardAccept]) -> Vec<Member> {
     // An overlay with `ingress` is recognised by its accept rule for the routing mesh's fixed address range.
     let with_ingress = accepts.iter().filter(|accept| accept.subnet == ingress_addresses(accept.family()));
     let bridges: BTreeSet<String> = with_ingress.filter_map(|accept| accept.device.clone()).collect();
@@ -88,45 +95,48 @@ impl HostFirewall {
         accepts: &[ForwardAccept],
         table: Option<&Reply>,
     ) {
-        let (zone, is_demanded) = zone(intents);
-        let handle = match table.and_then(Reply::table) {
+        let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
+        let handle = match table.and_then(Reply::table_handle) {
             Some(handle) => handle,
             // firewalld has no nftables table if it runs with its iptables backend. So if the network's configuration
             // demands firewalld, continue without a table.
-            None if is_demanded => 0,
+            None if requires_firewalld => 0,
             None => return,
         };
         self.planned_members.push(ZoneMembers {
             network: network.to_owned(),
             zone: zone.to_owned(),
             handle,
-            members: members(accepts),
+            members: required_members(accepts),
         });
     }
 
     /// Adds the subnets and interfaces that `plan_zone` has queued to their firewalld zone, unless cnm has already
     /// added them.
     pub(crate) fn add_planned_members(&mut self) -> Result<(), KernelError> {
-        // `has_left_zone` means that a check has found a subnet or interface missing from its firewalld zone. In that
-        // case, call firewalld even for the subnets and interfaces that cnm has recorded as added.
-        let has_left_zone = self.has_left_zone;
+        // If a check has found a subnet or interface missing from its firewalld zone, call firewalld even for the
+        // subnets and interfaces that cnm has recorded as added.
+        let is_missing_from_zone = self.is_missing_from_zone;
         for ZoneMembers { network, zone, handle, members } in std::mem::take(&mut self.planned_members) {
             let nft = self.required_nft()?;
             let comment = format!("{ZONE_COMMENT}{zone}");
             // The writer mark is user data that `nft list` omits, so an element restored by `nft -f` lacks the mark.
-            let element =
-                |member| Element { comment: comment.clone(), has_writer_mark: true, ..zoned_element(handle, member) };
+            let element = |member| Element {
+                comment: comment.clone(),
+                has_writer_mark: true,
+                ..zone_member_element(handle, member)
+            };
             let elements: Vec<Element> = members.iter().map(element).collect();
             let replies = nft.ask(&elements.iter().map(Request::Element).collect::<Vec<_>>())?.replies;
 
             for ((member, element), reply) in members.iter().zip(&elements).zip(replies) {
-                if is_added(&reply) && !has_left_zone {
+                if is_added(&reply) && !is_missing_from_zone {
                     continue;
                 }
                 let _lock = lock_zone_member(&member.name())?;
                 // Look again: another process may have added the subnet or interface while this process waited for the
                 // lock.
-                if has_left_zone || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
+                if is_missing_from_zone || !is_added(&nft.ask(&[Request::Element(element)])?.replies[0]) {
                     add_member(nft, &network, member, element)?;
                 }
             }
@@ -140,17 +150,17 @@ impl HostFirewall {
         intents: &[Intent],
         accepts: &[ForwardAccept],
     ) -> Result<Vec<String>, KernelError> {
-        let (zone, is_demanded) = zone(intents);
+        let ZoneSetting { zone, requires_firewalld } = zone_setting(intents);
         let nft = self.required_nft()?;
         let view = nft.ask(&[FIREWALLD_REQUEST])?;
         let has_table = view.replies.iter().any(Reply::exists);
-        if !has_table && !is_demanded {
+        if !has_table && !requires_firewalld {
             return Ok(Vec::new());
         }
 
         // COMPAT(0.1.0): that release added only subnets to the firewalld zone, not an overlay's bridge. The bridge
         // matters only if bridged packets pass the IP firewall, so require it only then.
-        let mut members = members(accepts);
+        let mut members = required_members(accepts);
         members.retain(|member| matches!(member, Member::Source(_)) || filters_bridged_packets());
 
         let compare = || firewalld::compare(zone, &members);
@@ -159,7 +169,7 @@ impl HostFirewall {
         } else {
             compare()?
         };
-        self.has_left_zone |= !differences.is_empty();
+        self.is_missing_from_zone |= !differences.is_empty();
         Ok(differences)
     }
 }
@@ -191,7 +201,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         let mut elements = elements_of(nft, member)?;
         // Check that a network still needs this subnet or interface in the zone. During a REPAIR, a concurrent DEL may
         // have deleted the network's rules while this process waited for firewalld.
-        is_needed = members(&existing_accepts(nft)?).contains(member);
+        is_needed = required_members(&existing_accepts(nft)?).contains(member);
         let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
         // Delete the outdated records of `member` (a subnet or interface) from the set `firewalld_subnets`:
@@ -199,7 +209,7 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         // - If a network still needs `member`, delete the elements that schedule its removal from a firewalld zone.
         let is_restored = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
         let is_new = elements.iter().all(|other| other.key != new.key || is_restored(other));
-        elements.retain(|other| is_restored(other) || is_needed && Leaving::parse(other).is_some());
+        elements.retain(|other| is_restored(other) || is_needed && PendingRemoval::parse(other).is_some());
         let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
         if is_new {
             steps.push(Step::AddElement(new));
@@ -211,7 +221,11 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
 
 /// Removes containers' addresses from a firewalld zone, where the reference plugin `firewall` may have added them.
 /// Keeps an address that cnm has added for another attachment.
-pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[Member]) -> Result<(), KernelError> {
+pub(crate) fn remove_reference_addresses(
+    mut nft: Option<&mut Nft>,
+    zone: &str,
+    addresses: &[Member],
+) -> Result<(), KernelError> {
     for address in addresses {
         let _lock = lock_zone_member(&address.name())?;
         if nft.as_mut().map_or(Ok(Vec::new()), |nft| elements_of(nft, address))?.is_empty() {
@@ -222,15 +236,15 @@ pub(crate) fn remove_single(mut nft: Option<&mut Nft>, zone: &str, addresses: &[
 }
 
 /// Whether an element of the set `firewalld_subnets` is for this subnet or interface.
-fn is_of(element: &Element, member: &Member) -> bool {
+fn is_for_member(element: &Element, member: &Member) -> bool {
     // Compare only the member's hash. The first 4 bytes are the handle of firewalld's table, so 0 is a placeholder.
-    element.key[4..] == zoned_element(0, member).key[4..]
+    element.key[4..] == zone_member_element(0, member).key[4..]
 }
 
 /// Returns the elements of the set `firewalld_subnets` for a subnet or interface.
 fn elements_of(nft: &mut Nft, member: &Member) -> Result<Vec<Element>, KernelError> {
-    let mut elements = nft.elements(&[&ZONED])?;
-    elements.retain(|element| is_of(element, member));
+    let mut elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
+    elements.retain(|element| is_for_member(element, member));
     Ok(elements)
 }
 
@@ -246,18 +260,18 @@ fn leaving_element(element: &Element, network: &str, member: &Member) -> Element
     let network = OwnerTag::network_hash(network);
     let zone = zone_of(element);
     let comment = format!("{LEAVING_COMMENT}{network} {} {zone}", member.name());
-    Element { comment, ..zoned_element((handle | LEAVING_HANDLE).into(), member) }
+    Element { comment, ..zone_member_element((handle | LEAVING_BIT).into(), member) }
 }
 
 /// A pending removal of a network's subnet or interface from a firewalld zone. It is stored in the comment of an
 /// element of the set `firewalld_subnets`.
-struct Leaving<'a> {
+struct PendingRemoval<'a> {
     network_hash: &'a str,
     member: Member,
     zone: &'a str,
 }
 
-impl<'a> Leaving<'a> {
+impl<'a> PendingRemoval<'a> {
     fn parse(element: &'a Element) -> Option<Self> {
         let (network_hash, rest) = element.comment.strip_prefix(LEAVING_COMMENT)?.split_once(' ')?;
         let (name, zone) = rest.split_once(' ')?;
@@ -268,16 +282,16 @@ impl<'a> Leaving<'a> {
 
 /// Returns the firewalld zones that are named in the pending removals among these `firewalld_subnets` elements.
 fn leaving_zones(elements: &[Element]) -> BTreeSet<&str> {
-    elements.iter().filter_map(Leaving::parse).map(|leaving| leaving.zone).collect()
+    elements.iter().filter_map(PendingRemoval::parse).map(|leaving| leaving.zone).collect()
 }
 
 /// Returns the steps that mark the subnets and interfaces of `accepts` for removal from their firewalld zone. Commit
 /// them in the transaction that deletes the accept rules, so that a later [`remove_leaving`] can finish the removal
 /// even if this process is killed.
 pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccept]) -> Result<Vec<Step>, KernelError> {
-    let elements = nft.elements(&[&ZONED])?;
-    let mut leaving = BTreeSet::from_iter(members(accepts));
-    leaving.retain(|member| elements.iter().any(|element| is_of(element, member)));
+    let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
+    let mut leaving = BTreeSet::from_iter(required_members(accepts));
+    leaving.retain(|member| elements.iter().any(|element| is_for_member(element, member)));
     if leaving.is_empty() {
         return Ok(Vec::new());
     }
@@ -286,11 +300,13 @@ pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
     // or with another backend.
     let mut remaining_accepts = existing_accepts(nft)?;
     remaining_accepts.retain(|other| accepts.iter().all(|accept| accept.comment != other.comment));
-    let staying = members(&remaining_accepts);
+    let staying = required_members(&remaining_accepts);
 
     let mut steps = Vec::new();
     for member in leaving.iter().filter(|member| !staying.contains(member)) {
-        for element in elements.iter().filter(|element| is_of(element, member) && Leaving::parse(element).is_none()) {
+        for element in
+            elements.iter().filter(|element| is_for_member(element, member) && PendingRemoval::parse(element).is_none())
+        {
             let new = leaving_element(element, network, member);
             steps.push(Step::DeleteElement(element.clone()));
             if elements.iter().all(|other| other.key != new.key) {
@@ -304,9 +320,9 @@ pub(crate) fn plan_leaving(nft: &mut Nft, network: &str, accepts: &[ForwardAccep
 /// Removes from firewalld the subnets and interfaces that `network` has marked for removal. Skips the pending removals
 /// of other networks, so that a slow firewalld delays only the network concerned.
 pub(crate) fn remove_leaving(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    let elements = nft.elements(&[&ZONED])?;
+    let elements = nft.elements(&[&FIREWALLD_SUBNETS])?;
     let hash = OwnerTag::network_hash(network);
-    let leaving = elements.iter().filter_map(Leaving::parse).filter(|leaving| leaving.network_hash == hash);
+    let leaving = elements.iter().filter_map(PendingRemoval::parse).filter(|leaving| leaving.network_hash == hash);
 
     let mut errors = Errors::default();
     for member in leaving.map(|leaving| leaving.member).collect::<BTreeSet<_>>() {
@@ -321,8 +337,8 @@ fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     let elements = elements_of(nft, member)?;
     // A subnet can be recorded both as "added to the zone" and as "to be removed": an older cnm or a restored ruleset
     // writes the first record without deleting the second. Keep such a subnet in the zone if a network needs it.
-    let is_added = elements.iter().any(|element| Leaving::parse(element).is_none());
-    let is_needed = is_added && members(&existing_accepts(nft)?).contains(member);
+    let is_added = elements.iter().any(|element| PendingRemoval::parse(element).is_none());
+    let is_needed = is_added && required_members(&existing_accepts(nft)?).contains(member);
 
     let zones = leaving_zones(&elements);
     if !is_needed && !zones.is_empty() && firewalld::is_running() {
@@ -330,8 +346,9 @@ fn remove_member(nft: &mut Nft, member: &Member) -> Result<(), KernelError> {
     }
     nft.transact(|nft| {
         let mut leaving = elements_of(nft, member)?;
-        leaving
-            .retain(|element| Leaving::parse(element).is_some() && elements.iter().any(|old| old.key == element.key));
+        leaving.retain(|element| {
+            PendingRemoval::parse(element).is_some() && elements.iter().any(|old| old.key == element.key)
+        });
         Ok((None, leaving.into_iter().map(Step::DeleteElement).collect()))
     })
 }

@@ -46,7 +46,7 @@ impl Change {
 
     /// Moves the deletions of rules and chains to the end. Deleting a rule renumbers the rules after it, which would
     /// make the `number` of a later `InsertAfter` wrong.
-    pub(crate) fn delete_last(changes: &mut Vec<Self>) {
+    pub(crate) fn move_deletions_to_end(changes: &mut Vec<Self>) {
         let deletions: Vec<Self> =
             changes.extract_if(.., |change| matches!(change, Self::Delete(..) | Self::DeleteChain(..))).collect();
         changes.extend(deletions);

@@ -13,7 +13,7 @@ use ipnet::IpNet;
 use model::{Family, Forwarding, Ingress, KernelError, Owner, OwnerTag};
 
 use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COMMENT, FORWARD, ForwardAccept};
-use crate::foreign::iptables_inbound::{self, Correction, Forward};
+use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::{Program, with_rules};
@@ -24,7 +24,7 @@ use crate::wire::{Nft, Reply, Request, Verdict};
 
 /// The chain that records which attachment has which address: one rule per address, with the attachment in its comment.
 /// No packet passes the chain.
-const OWNERS: &str = "CNM-FORWARD";
+const CNM_FORWARD: &str = "CNM-FORWARD";
 /// The chains that implement the key `ingressPolicy`, which isolates bridges from each other.
 const STAGE_1: &str = "CNI-ISOLATION-STAGE-1";
 const STAGE_2: &str = "CNI-ISOLATION-STAGE-2";
@@ -54,7 +54,7 @@ fn accept_rules(address: IpNet) -> [RequiredRule; 2] {
 
 /// Returns the addresses in `CNM-FORWARD`, each with the [comment](Owner::comment) that identifies its attachment.
 pub(crate) fn list_owners(tables: &mut Tables<'_>) -> Result<Vec<(String, IpNet)>, KernelError> {
-    let records = tables.rules(FILTER, OWNERS, &|_| true)?;
+    let records = tables.rules(FILTER, CNM_FORWARD, &|_| true)?;
     Ok(records.iter().filter_map(|record| Some((record.rule.comment()?.to_owned(), source(&record.rule)?))).collect())
 }
 
@@ -109,7 +109,11 @@ impl FamilyForwarding<'_> {
     }
 
     /// Compares the rules that accept connections to the attachment's published ports, and plans their correction.
-    fn correct_inbound(&self, tables: &mut Tables<'_>, outdated: OutdatedRules) -> Result<Correction, KernelError> {
+    fn plan_inbound_correction(
+        &self,
+        tables: &mut Tables<'_>,
+        outdated: OutdatedRules,
+    ) -> Result<Correction, KernelError> {
         // Do not fail here if the host's firewall settings are invalid, so that a repair still restores the rules for
         // `ingressPolicy`. The caller reports the error afterwards.
         let Ok(settings) = FirewallSettings::read() else { return Ok(Correction::default()) };
@@ -122,7 +126,8 @@ impl FamilyForwarding<'_> {
         let accepts = Vec::from_iter(
             self.addresses().map(|net| ForwardAccept { accepts_published, ..ForwardAccept::of_address(net) }),
         );
-        let mut correction = Forward::read(tables, self.family)?.correct(tables, &Vec::from_iter(&accepts))?;
+        let mut correction =
+            IptablesForward::read(tables, self.family)?.plan_correction(tables, &Vec::from_iter(&accepts))?;
         if outdated == OutdatedRules::Skip {
             return Ok(correction);
         }
@@ -143,7 +148,7 @@ impl FamilyForwarding<'_> {
     fn compare(&self, tables: &mut Tables<'_>) -> Result<Vec<String>, KernelError> {
         let mut differences =
             Vec::from_iter(tables.missing(self.reference_rules())?.iter().map(RequiredRule::to_string));
-        let inbound = self.correct_inbound(tables, OutdatedRules::Search)?.differences;
+        let inbound = self.plan_inbound_correction(tables, OutdatedRules::Search)?.differences;
         differences.extend(inbound.into_iter().map(|difference| format!("iptables: {difference}")));
         Ok(differences)
     }
@@ -156,8 +161,8 @@ impl FamilyForwarding<'_> {
         let comment = comment(&owner.comment());
         let mut has_record = false;
         for address in self.addresses() {
-            let record = RequiredRule::last(FILTER, OWNERS, &format!("-s {address} {bridge}{comment}"));
-            if tables.rules(FILTER, OWNERS, &|rule| *rule == record.rule)?.is_empty() {
+            let record = RequiredRule::last(FILTER, CNM_FORWARD, &format!("-s {address} {bridge}{comment}"));
+            if tables.rules(FILTER, CNM_FORWARD, &|rule| *rule == record.rule)?.is_empty() {
                 rules.push(record);
             } else {
                 has_record = true;
@@ -167,18 +172,18 @@ impl FamilyForwarding<'_> {
         // Only an attachment that `CNM-FORWARD` already lists can have rules from an older cnm. A new attachment skips
         // the slow search for such rules.
         let outdated = if has_record { OutdatedRules::Search } else { OutdatedRules::Skip };
-        let mut changes = self.correct_inbound(tables, outdated)?.changes;
+        let mut changes = self.plan_inbound_correction(tables, outdated)?.changes;
         changes.extend(tables.create(rules)?);
         // Move the deletions to the end, because they would shift the positions of the new rules.
-        Change::delete_last(&mut changes);
+        Change::move_deletions_to_end(&mut changes);
         Ok(changes)
     }
 
     /// Whether the attachment has a complete set of rules from the reference plugin. An attachment with a rule in
-    /// [`OWNERS`] was created by cnm instead.
+    /// [`CNM_FORWARD`] was created by cnm instead.
     fn is_by_reference(&self, tables: &mut Tables<'_>) -> Result<bool, KernelError> {
         let is_of_attachment = |rule: &Rule| self.addresses().any(|address| source(rule) == Some(address));
-        Ok(tables.rules(FILTER, OWNERS, &is_of_attachment)?.is_empty()
+        Ok(tables.rules(FILTER, CNM_FORWARD, &is_of_attachment)?.is_empty()
             && tables.missing(self.reference_rules())?.is_empty())
     }
 }
@@ -189,14 +194,14 @@ fn source(rule: &Rule) -> Option<IpNet> {
 
 /// Plans to delete the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name
 /// no attachment, so they are found by the addresses in `known`.
-fn delete(
+fn plan_deletion(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
     to_remove: &dyn Fn(&OwnerTag) -> bool,
 ) -> Result<Vec<Change>, KernelError> {
     let is_removed = |rule: &Rule| rule.comment().and_then(OwnerTag::read).is_some_and(|tag| to_remove(&tag));
     let (removed, kept): (Vec<_>, Vec<_>) =
-        tables.rules(FILTER, OWNERS, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
+        tables.rules(FILTER, CNM_FORWARD, &|_| true)?.into_iter().partition(|record| is_removed(&record.rule));
 
     // Keep the rules for an address that has meanwhile been assigned to another attachment.
     let kept_addresses: HashSet<IpNet> = kept.iter().filter_map(|record| source(&record.rule)).collect();
@@ -222,23 +227,23 @@ fn delete(
         address.is_some_and(|address| !kept_addresses.contains(&address.value))
     });
     if !has_unrecorded_attachment {
-        to_delete.extend(unused_policies(tables, known, &removed, &kept)?);
+        to_delete.extend(unused_policy_rules(tables, known, &removed, &kept)?);
     }
 
-    let is_unused = kept.is_empty() && tables.has_chain(FILTER, OWNERS)?;
+    let is_unused = kept.is_empty() && tables.has_chain(FILTER, CNM_FORWARD)?;
     to_delete.extend(removed);
     let mut changes: Vec<Change> = to_delete.into_iter().map(|listed| Change::Delete(FILTER, listed)).collect();
     if is_unused {
-        changes.push(Change::DeleteChain(FILTER, OWNERS.to_owned()));
+        changes.push(Change::DeleteChain(FILTER, CNM_FORWARD.to_owned()));
     }
     let published = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
-    changes.extend(iptables_inbound::delete(tables, &Vec::from_iter(&published))?);
+    changes.extend(iptables_inbound::plan_deletion(tables, &Vec::from_iter(&published))?);
     Ok(changes)
 }
 
 /// Returns the `ingressPolicy` rules of the bridges that lose their last attachment. `known` and `removed` describe the
 /// attachments that are being deleted, and `kept` the attachments that stay.
-fn unused_policies(
+fn unused_policy_rules(
     tables: &mut Tables<'_>,
     known: &[FamilyForwarding<'_>],
     removed: &[ListedRule],
@@ -260,14 +265,14 @@ fn unused_policies(
 }
 
 /// Splits the `firewall` plugin's request by address family, and omits a family without addresses.
-fn families(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
+fn split_by_family(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwarding<'_>> {
     let families = Family::BOTH.into_iter().map(|family| FamilyForwarding { forwarding, family });
     families.filter(|attachment| attachment.addresses().next().is_some())
 }
 
 /// Creates the rules of an attachment.
 pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, forwarding: &Forwarding) -> Result<(), KernelError> {
-    families(forwarding).try_for_each(|attachment| {
+    split_by_family(forwarding).try_for_each(|attachment| {
         let mut iptables = Iptables::default(attachment.family, nft.as_deref_mut());
         iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner))
     })
@@ -276,7 +281,7 @@ pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, forwarding: &For
 /// Describes the rules of an attachment that are missing or different.
 pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
-    for attachment in families(forwarding) {
+    for attachment in split_by_family(forwarding) {
         let mut iptables = Iptables::default(attachment.family, nft.as_deref_mut());
         differences.extend(iptables.read(&[FILTER], |tables| attachment.compare(tables))?);
     }
@@ -289,7 +294,7 @@ pub(crate) fn is_by_reference(
     programs: &[Program],
     forwarding: &Forwarding,
 ) -> Result<bool, KernelError> {
-    for attachment in families(forwarding) {
+    for attachment in split_by_family(forwarding) {
         let mut is_complete = false;
         for program in programs.iter().filter(|program| program.family == attachment.family) {
             let mut iptables = Iptables::new(*program, nft.as_deref_mut());
@@ -302,11 +307,11 @@ pub(crate) fn is_by_reference(
     Ok(true)
 }
 
-/// The netlink requests for [`find`]. They ask whether `iptables-nft` has the chains `CNM-FORWARD` and `CNI-FORWARD`,
-/// each for IPv4 and IPv6.
+/// The netlink requests for [`find_programs_with_rules`]. They ask whether `iptables-nft` has the chains `CNM-FORWARD`
+/// and `CNI-FORWARD`, each for IPv4 and IPv6.
 pub(crate) const REQUESTS: [Request<'static>; 4] = [
-    Request::Chain(nft_table(Family::V4, FILTER), OWNERS),
-    Request::Chain(nft_table(Family::V6, FILTER), OWNERS),
+    Request::Chain(nft_table(Family::V4, FILTER), CNM_FORWARD),
+    Request::Chain(nft_table(Family::V6, FILTER), CNM_FORWARD),
     Request::Chain(nft_table(Family::V4, FILTER), CNI_FORWARD),
     Request::Chain(nft_table(Family::V6, FILTER), CNI_FORWARD),
 ];
@@ -315,25 +320,28 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 ///
 /// `known` has the addresses of the attachments to delete. The reference plugin's rules can be found only by these
 /// addresses.
-pub(crate) fn find(
+pub(crate) fn find_programs_with_rules(
     nft: Option<&mut Nft>,
     replies: &[Reply],
     known: &[&Forwarding],
 ) -> Result<Vec<Program>, KernelError> {
-    let exists = |at: usize| replies.get(at).is_some_and(Reply::exists);
-    // `replies` has the order of `REQUESTS`: 0 and 1 are `CNM-FORWARD`, 2 and 3 are `CNI-FORWARD`.
-    let mut in_nft = [exists(0), exists(1)];
-    let Some(nft) = nft else { return Ok(with_rules(in_nft, FILTER)) };
+    // `replies` has the order of `REQUESTS`.
+    let exists = |index: usize| replies.get(index).is_some_and(Reply::exists);
+    let has_cnm_forward = [exists(0), exists(1)];
+    let has_cni_forward = [exists(2), exists(3)];
+
+    let mut has_rules_in_nft = has_cnm_forward;
+    let Some(nft) = nft else { return Ok(with_rules(has_rules_in_nft, FILTER)) };
     for family in Family::BOTH {
-        let at = family as usize;
+        let index = family as usize;
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
-        if !in_nft[at] && exists(2 + at) && has_address {
+        if !has_rules_in_nft[index] && has_cni_forward[index] && has_address {
             let rules = nft.rules(nft_table(family, FILTER), CNI_FORWARD)?;
-            in_nft[at] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
+            has_rules_in_nft[index] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
         }
     }
-    Ok(with_rules(in_nft, FILTER))
+    Ok(with_rules(has_rules_in_nft, FILTER))
 }
 
 /// Deletes the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name no
@@ -347,7 +355,7 @@ pub(crate) fn remove(
     change_all(nft, programs, FILTER, |program, tables| {
         let known: Vec<_> =
             known.iter().map(|forwarding| FamilyForwarding { forwarding, family: program.family }).collect();
-        delete(tables, &known, to_remove)
+        plan_deletion(tables, &known, to_remove)
     })
 }
 

@@ -28,7 +28,7 @@ impl Extension {
     }
 
     /// Whether a match or target from the kernel equals this extension. The kernel may omit the padding at the end.
-    fn is(&self, name: &[u8], revision: u32, data: &[u8]) -> bool {
+    fn equals(&self, name: &[u8], revision: u32, data: &[u8]) -> bool {
         let length = self.data.len().min(data.len());
         self.name.as_bytes() == name
             && u32::from(self.revision) == revision
@@ -137,8 +137,10 @@ impl Match {
                 _ => return None,
             })
         };
-        let is_same = |one: &Self| one.to_kernel(protocol).is_some_and(|extension| extension.is(name, revision, data));
-        let parsed = parse().filter(|one| matches!(one, Self::Comment(_)) || is_same(one));
+        let is_same = |decoded: &Self| {
+            decoded.to_kernel(protocol).is_some_and(|extension| extension.equals(name, revision, data))
+        };
+        let parsed = parse().filter(|decoded| matches!(decoded, Self::Comment(_)) || is_same(decoded));
         parsed.unwrap_or_else(|| Self::Other(String::from_utf8_lossy(name).into_owned()))
     }
 }
@@ -192,8 +194,9 @@ impl Target {
                 _ => return None,
             })
         };
-        let parsed =
-            parse().filter(|one| one.to_kernel(family).is_some_and(|extension| extension.is(name, revision, data)));
+        let parsed = parse().filter(|decoded| {
+            decoded.to_kernel(family).is_some_and(|extension| extension.equals(name, revision, data))
+        });
         parsed.unwrap_or_else(|| Self::Other(String::from_utf8_lossy(name).into_owned()))
     }
 }

@@ -42,24 +42,24 @@ const OLD_SNAT: &str = "CNI-HOSTPORT-SNAT";
 /// The protocols, in the order in which the reference plugin writes their rules.
 const PROTOCOLS: [Protocol; 3] = [Protocol::Sctp, Protocol::Tcp, Protocol::Udp];
 /// How many ports the match `multiport` accepts.
-const MULTIPORT: usize = 15;
+const MAX_MULTIPORT_PORTS: usize = 15;
 
 /// The rule comment that records that a port is published through a network in which the container has no default
 /// route.
 const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
 
 /// Returns the chain with the published ports of a container in one network.
-pub(crate) fn chain_of(owner: &Owner) -> String {
-    format!("CNI-DN-{}", hash(owner))
+pub(crate) fn dnat_chain(owner: &Owner) -> String {
+    format!("CNI-DN-{}", chain_hash(owner))
 }
 
 /// Returns the name of a container's SNAT chain, which only reference plugins before 0.7 create.
-fn old_chain_of(owner: &Owner) -> String {
-    format!("CNI-SN-{}", hash(owner))
+fn old_snat_chain(owner: &Owner) -> String {
+    format!("CNI-SN-{}", chain_hash(owner))
 }
 
 /// Returns the hash in the names of a container's port chains: the first 21 digits of its masquerading chain's hash.
-fn hash(owner: &Owner) -> String {
+fn chain_hash(owner: &Owner) -> String {
     owner.masquerade_chain().chars().skip("CNI-".len()).take(21).collect()
 }
 
@@ -73,7 +73,7 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(owner: &'a Owner, publication: &'a Publication) -> Self {
-        Self { owner, publication, chain: chain_of(owner), family: Family::of(publication.target.addr()) }
+        Self { owner, publication, chain: dnat_chain(owner), family: Family::of(publication.target.addr()) }
     }
 
     fn ports(&self) -> impl Iterator<Item = &'a PublishedPort> {
@@ -170,7 +170,7 @@ impl<'a> Planner<'a> {
         let mut rules = Vec::new();
         for protocol in PROTOCOLS {
             let ports = self.publication.ports.iter().filter(|port| port.protocol == protocol);
-            for chunk in ports.map(|port| port.port.to_string()).collect::<Vec<_>>().chunks(MULTIPORT) {
+            for chunk in ports.map(|port| port.port.to_string()).collect::<Vec<_>>().chunks(MAX_MULTIPORT_PORTS) {
                 let packets = format!("-p {protocol} {comment} -m multiport --dports {}", chunk.join(","));
                 let mut jump = RequiredRule::last(NAT, HOSTPORT_DNAT, &format!("{packets} -j {}", self.chain));
                 if !conditions.is_empty() {
@@ -193,17 +193,17 @@ impl<'a> Planner<'a> {
             return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
         }
 
-        let other_networks = self.other_networks(tables)?;
+        let existing = self.find_existing_ports(tables)?;
         let has_default_route = self.publication.has_default_route;
         let mut changes = Vec::new();
-        // `is_taken` means that another container also publishes one of these host ports. The container whose jump is
-        // first in `CNI-HOSTPORT-DNAT` gets the connections. Creating this container's jumps again could change that
-        // order, so keep existing jumps, and rewrite only this container's chain.
-        if other_networks.is_taken && tables.missing(self.jumps())?.is_empty() {
+        // If two containers publish a host port, the container whose jump is first in `CNI-HOSTPORT-DNAT` gets the
+        // connections. Creating this container's jumps again could change that order, so keep existing jumps, and
+        // rewrite only this container's chain.
+        if existing.is_used_by_other_container && tables.missing(self.jumps())?.is_empty() {
             let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
             changes.push(Change::Flush(NAT, self.chain.clone()));
             changes.extend(tables.create(rules)?);
-            return Ok((changes, other_networks.redirections));
+            return Ok((changes, existing.redirections));
         }
 
         if tables.has_chain(NAT, &self.chain)? {
@@ -217,42 +217,40 @@ impl<'a> Planner<'a> {
         // Outside clients should reach the container through the network with its default route, because the responses
         // leave that way. The first matching jump in `CNI-HOSTPORT-DNAT` wins. So put this network's jump first if:
         // - the container publishes the port on several networks, of which only this one has a default route, and
-        // - no other container has the port (`is_taken`). Such a container would lose its clients.
-        let first = has_default_route
-            && !other_networks.is_taken
-            && !other_networks.redirections.is_empty()
-            && !other_networks.have_default_route;
-        let place = if first { Place::First } else { Place::Last };
+        // - no other container has the port. Such a container would lose its clients.
+        let takes_precedence = has_default_route
+            && !existing.is_used_by_other_container
+            && !existing.redirections.is_empty()
+            && !existing.has_default_route;
+        let place = if takes_precedence { Place::First } else { Place::Last };
         rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
-        if first {
+        if takes_precedence {
             // Move the `-i <interface>` jumps of the container's other networks back to the top of `CNI-HOSTPORT-DNAT`.
             // Otherwise the new jump, which matches all clients, would also capture the clients in those networks.
-            let from_device = other_networks.from_devices.into_iter();
-            changes.extend(from_device.clone().map(|jump| Change::Delete(NAT, jump)));
-            let again = |jump: ListedRule| RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule };
-            rules.extend(from_device.map(again));
+            for jump in existing.interface_jumps {
+                changes.push(Change::Delete(NAT, jump.clone()));
+                rules.push(RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule });
+            }
         }
 
         // If the container publishes the port on several networks, each client must reach the container's address in
         // the client's own network. Jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT` ensure that.
         // - If this network has no default route, add the jumps in advance: a later network's jump may be put first.
-        // - If another container has the port (`is_taken`), add no jumps: they would take that container's clients.
-        let is_one_of_several = !other_networks.redirections.is_empty() || !has_default_route;
+        // - If another container has the port, add no jumps: they would take that container's clients.
+        let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
         if let Some(device) = &self.publication.device
             && is_one_of_several
-            && !other_networks.is_taken
+            && !existing.is_used_by_other_container
         {
-            let in_interface = Some(Condition { not: false, value: device.clone() });
-            let from_device = |jump: RequiredRule| RequiredRule {
-                place: Place::First,
-                rule: Rule { in_interface: in_interface.clone(), ..jump.rule },
-                ..jump
-            };
-            rules.extend(self.jumps().into_iter().map(from_device));
+            for mut jump in self.jumps() {
+                jump.place = Place::First;
+                jump.rule.in_interface = Some(Condition { is_negated: false, value: device.clone() });
+                rules.push(jump);
+            }
         }
 
         changes.extend(tables.create(rules)?);
-        Ok((changes, other_networks.redirections))
+        Ok((changes, existing.redirections))
     }
 
     /// Finds the rules that publish the same ports on the container's other networks.
@@ -261,7 +259,7 @@ impl<'a> Planner<'a> {
     ///
     /// - `Publication::may_wait` is set: this container gets the port when the other container is deleted.
     /// - One of the two containers limits its ports with `conditionsV4` or `conditionsV6`.
-    fn other_networks(&self, tables: &mut Tables<'_>) -> Result<OtherNetworks, KernelError> {
+    fn find_existing_ports(&self, tables: &mut Tables<'_>) -> Result<ExistingPorts, KernelError> {
         let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
         for port in self.ports() {
             let key = HostPort { family: self.family, protocol: port.protocol, port: port.port };
@@ -275,45 +273,45 @@ impl<'a> Planner<'a> {
         };
         let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
 
-        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports. For each, keep the jump's comment,
-        // which names the container (`holder`), and whether a jump matches on the ports alone (`unconditional`).
-        let mut chains: BTreeMap<&str, (&str, bool)> = BTreeMap::new();
+        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports.
+        let mut chains: BTreeMap<&str, ChainJumps<'_>> = BTreeMap::new();
         for rule in jumps.iter().map(|jump| &jump.rule) {
             if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
-                let (_, unconditional) = chains.entry(chain).or_insert((rule.comment().unwrap_or_default(), false));
-                *unconditional |= is_unconditional(rule);
+                let owner_comment = rule.comment().unwrap_or_default();
+                let summary = chains.entry(chain).or_insert(ChainJumps { owner_comment, has_unconditional: false });
+                summary.has_unconditional |= is_unconditional(rule);
             }
         }
 
         let same_container = format!("id: {:?}", self.owner.container);
-        let mut other_networks = OtherNetworks::default();
-        for (chain, (holder, unconditional)) in chains {
+        let mut existing = ExistingPorts::default();
+        for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
             let rules = tables.rules(NAT, chain, &|_| true)?;
             let has_default_route = rules.iter().all(|listed| listed.rule.comment() != Some(NO_DEFAULT_ROUTE));
-            let before = other_networks.redirections.len();
-            for one in rules.iter().filter_map(|listed| redirection(&listed.rule)) {
-                let mut same_port = wanted.get(&one.host_port()).into_iter().flatten();
-                let Some(port) = same_port.find(|port| is_same_address(&one, port)) else { continue };
-                if holder.ends_with(&same_container) {
-                    other_networks.redirections.push(one);
+            let count_before = existing.redirections.len();
+            for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
+                let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
+                let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
+                if owner_comment.ends_with(&same_container) {
+                    existing.redirections.push(redirection);
                 } else if self.publication.may_wait {
-                    other_networks.is_taken = true;
-                } else if unconditional && self.publication.conditions.is_empty() {
+                    existing.is_used_by_other_container = true;
+                } else if has_unconditional && self.publication.conditions.is_empty() {
                     let message = format!(
-                        "port {}/{} is published by another container ({holder}); choose another hostPort or hostIP, \
-                         or remove that container; if it no longer exists, run `cnm prune NETWORK`",
+                        "port {}/{} is published by another container ({owner_comment}); choose another hostPort or \
+                         hostIP, or remove that container; if it no longer exists, run `cnm prune NETWORK`",
                         port.port, port.protocol
                     );
                     return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));
                 }
             }
-            if other_networks.redirections.len() > before {
-                other_networks.have_default_route |= has_default_route;
+            if existing.redirections.len() > count_before {
+                existing.has_default_route |= has_default_route;
                 let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], chain)?.into_iter();
-                other_networks.from_devices.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
+                existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
             }
         }
-        Ok(other_networks)
+        Ok(existing)
     }
 
     /// Returns the required rules that do not exist.
@@ -321,47 +319,61 @@ impl<'a> Planner<'a> {
         let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
         // Do not require the RETURN rule for loopback addresses: it is missing if the reference plugin has created the
         // chain.
-        missing.retain(|one| one.rule.target != Some(Target::Return));
+        missing.retain(|required| required.rule.target != Some(Target::Return));
         if !self.publication.conditions.is_empty() {
             // iptables may print the matches from `conditionsV4` and `conditionsV6` differently from the configuration.
             // So compare the rules in `CNI-HOSTPORT-DNAT` only by protocol and ports.
             let packets = |rule: &Rule| {
-                (rule.protocol, rule.matches.iter().find(|one| matches!(one, Match::DestinationPorts(_))).cloned())
+                (
+                    rule.protocol,
+                    rule.matches.iter().find(|rule_match| matches!(rule_match, Match::DestinationPorts(_))).cloned(),
+                )
             };
             let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
-            let exists = |one: &RequiredRule| jumps.iter().any(|jump| packets(&jump.rule) == packets(&one.rule));
-            missing.retain(|one| one.chain != HOSTPORT_DNAT || !exists(one));
+            let exists =
+                |required: &RequiredRule| jumps.iter().any(|jump| packets(&jump.rule) == packets(&required.rule));
+            missing.retain(|required| required.chain != HOSTPORT_DNAT || !exists(required));
         }
         Ok(missing)
     }
 }
 
-/// The rules that publish the same host ports on a container's other networks.
+/// A summary of the rules in `CNI-HOSTPORT-DNAT` that jump to one container's chain.
+struct ChainJumps<'a> {
+    /// The first jump's comment, which names the network and the container.
+    owner_comment: &'a str,
+    /// Whether one of the jumps matches on the ports alone.
+    has_unconditional: bool,
+}
+
+/// The existing rules for the host ports that a container wants to publish.
 #[derive(Debug, Default)]
-struct OtherNetworks {
+struct ExistingPorts {
     /// The DNAT targets that the same host ports have in the container's other networks.
     redirections: Vec<Redirection>,
-    /// Whether one of the other networks gives the container a default route.
-    have_default_route: bool,
+    /// Whether one of the container's other networks gives it a default route.
+    has_default_route: bool,
     /// Whether another container already publishes one of the requested host ports. That container must keep the port,
     /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
-    is_taken: bool,
+    is_used_by_other_container: bool,
     /// The rules in `CNI-HOSTPORT-DNAT` that match clients from the container's other networks, by `-i <interface>`.
-    from_devices: Vec<ListedRule>,
+    interface_jumps: Vec<ListedRule>,
 }
 
 /// Whether a rule of [`HOSTPORT_DNAT`] has no conditions besides the ports.
 fn is_unconditional(rule: &Rule) -> bool {
     let Rule { source, destination, in_interface, out_interface, matches, .. } = rule;
     (source, destination, in_interface, out_interface) == (&None, &None, &None, &None)
-        && matches.iter().all(|one| matches!(one, Match::Comment(_) | Match::DestinationPorts(_)))
+        && matches.iter().all(|rule_match| matches!(rule_match, Match::Comment(_) | Match::DestinationPorts(_)))
 }
 
 /// Parses the host port and the target of a DNAT rule. Returns `None` for other rules.
-fn redirection(rule: &Rule) -> Option<Redirection> {
+fn parse_redirection(rule: &Rule) -> Option<Redirection> {
     let Some(Target::Dnat(target)) = rule.target else { return None };
-    let port =
-        rule.matches.iter().find_map(|one| if let Match::DestinationPort(port) = one { Some(*port) } else { None })?;
+    let port = rule
+        .matches
+        .iter()
+        .find_map(|rule_match| if let Match::DestinationPort(port) = rule_match { Some(*port) } else { None })?;
     Some(Redirection {
         protocol: PROTOCOLS.into_iter().find(|protocol| Some(protocol.number()) == rule.protocol)?,
         port,
@@ -371,17 +383,21 @@ fn redirection(rule: &Rule) -> Option<Redirection> {
 }
 
 /// Whether two published ports share a host address. A port without a host address is published at all addresses.
-fn is_same_address(one: &Redirection, port: &PublishedPort) -> bool {
-    one.host.is_none() || port.address().is_none() || one.host == port.address()
+fn share_host_address(redirection: &Redirection, port: &PublishedPort) -> bool {
+    redirection.host.is_none() || port.address().is_none() || redirection.host == port.address()
 }
 
 /// Plans to delete a container's published ports in one network, and appends their redirections to `deleted`.
-fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>) -> Result<Vec<Change>, KernelError> {
+fn plan_deletion(
+    tables: &mut Tables<'_>,
+    owner: &Owner,
+    deleted: &mut Vec<Redirection>,
+) -> Result<Vec<Change>, KernelError> {
     let mut changes = Vec::new();
-    for (chain, from) in [(chain_of(owner), HOSTPORT_DNAT), (old_chain_of(owner), OLD_SNAT)] {
+    for (chain, from) in [(dnat_chain(owner), HOSTPORT_DNAT), (old_snat_chain(owner), OLD_SNAT)] {
         if tables.has_chain(NAT, &chain)? {
             let rules = tables.rules(NAT, &chain, &|_| true)?;
-            deleted.extend(rules.iter().filter_map(|listed| redirection(&listed.rule)));
+            deleted.extend(rules.iter().filter_map(|listed| parse_redirection(&listed.rule)));
             let jumps = tables.jumps(NAT, &[from], &chain)?.into_iter();
             changes.extend(jumps.map(|jump| Change::Delete(NAT, jump)));
             changes.push(Change::DeleteChain(NAT, chain));
@@ -391,13 +407,17 @@ fn delete(tables: &mut Tables<'_>, owner: &Owner, deleted: &mut Vec<Redirection>
 }
 
 /// Returns the containers of a network that have published ports, except the ids for which `keep` returns true.
-fn unused(tables: &mut Tables<'_>, network: &str, keep: &dyn Fn(&str) -> bool) -> Result<HashSet<Owner>, KernelError> {
+fn find_stale_owners(
+    tables: &mut Tables<'_>,
+    network: &str,
+    keep: &dyn Fn(&str) -> bool,
+) -> Result<HashSet<Owner>, KernelError> {
     let prefix = format!("dnat name: {network:?} id: \"");
     let owner = |rule: &Rule| {
         let id = rule.comment()?.strip_prefix(&prefix)?.strip_suffix('"').filter(|id| !keep(id))?;
         // Another program's rule may have a similar comment, so also check that the rule jumps to the container's
         // chain. That chain's name does not depend on the interface, whose name stays empty.
-        Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&chain_of(owner)))
+        Some(Owner::new(network, id, "")).filter(|owner| rule.jump() == Some(&dnat_chain(owner)))
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| owner(rule).is_some())?;
     Ok(jumps.iter().filter_map(|jump| owner(&jump.rule)).collect())
@@ -411,13 +431,13 @@ pub(crate) fn install(
     publication: &Publication,
 ) -> Result<Vec<Redirection>, KernelError> {
     let planner = Planner::new(owner, publication);
-    let mut other_networks = Vec::new();
+    let mut other_redirections = Vec::new();
     Iptables::default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
         let (changes, redirections) = planner.install(tables)?;
-        other_networks = redirections;
+        other_redirections = redirections;
         Ok(changes)
     })?;
-    Ok(other_networks)
+    Ok(other_redirections)
 }
 
 /// Returns a message for each missing rule of the published ports.
@@ -437,9 +457,9 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
     // A `program` is a variant of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     for program in find_programs(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
-        let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| redirection(rule).is_some()))?;
+        let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| parse_redirection(rule).is_some()))?;
         let of_containers = rules.iter().filter(|listed| listed.chain.starts_with("CNI-DN-"));
-        redirections.extend(of_containers.filter_map(|listed| redirection(&listed.rule)));
+        redirections.extend(of_containers.filter_map(|listed| parse_redirection(&listed.rule)));
     }
     Ok(redirections)
 }
@@ -448,16 +468,16 @@ pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirec
 pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>, KernelError> {
     let owner = |rule: &Rule| {
         let owner = Owner::of_iptables_comment(rule.comment()?.strip_prefix("dnat ")?)?;
-        (rule.jump() == Some(&chain_of(&owner))).then_some(owner)
+        (rule.jump() == Some(&dnat_chain(&owner))).then_some(owner)
     };
     let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|_| true)?;
     let mut owners = Vec::new();
     for owner in jumps.iter().filter_map(|jump| owner(&jump.rule)).collect::<HashSet<_>>() {
-        let rules = tables.rules(NAT, &chain_of(&owner), &|_| true)?;
+        let rules = tables.rules(NAT, &dnat_chain(&owner), &|_| true)?;
         // Recognise cnm's chains by their RETURN rule, which the reference plugin does not create. Setting
         // `is_traceable` allows cnm to delete the chain as stale once the container has no link on the host.
         let is_created_by_cnm = rules.iter().any(|listed| listed.rule.target == Some(Target::Return));
-        let target = rules.iter().find_map(|listed| redirection(&listed.rule));
+        let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
             is_traceable: is_created_by_cnm,
             ..RuleOwner::of_container(owner, redirection.target.0)
@@ -472,8 +492,8 @@ pub(crate) fn remove(
     owner: &Owner,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
-    let programs = find_programs(nft.as_deref_mut(), NAT, Some(&chain_of(owner)))?;
-    change_all(nft, &programs, NAT, |_, tables| delete(tables, owner, deleted))
+    let programs = find_programs(nft.as_deref_mut(), NAT, Some(&dnat_chain(owner)))?;
+    change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, owner, deleted))
 }
 
 /// Deletes the published ports of a network's containers, except the ids for which `keep` returns true. Appends their
@@ -486,8 +506,8 @@ pub(crate) fn remove_invalid(
 ) -> Result<(), KernelError> {
     let programs = find_programs(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
-        let owners = unused(tables, network, keep)?;
-        let changes = owners.iter().map(|owner| delete(tables, owner, deleted));
+        let owners = find_stale_owners(tables, network, keep)?;
+        let changes = owners.iter().map(|owner| plan_deletion(tables, owner, deleted));
         Ok(changes.collect::<Result<Vec<_>, _>>()?.concat())
     })
 }

@@ -44,14 +44,14 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         }
     }
     if let Some(number) = rule.protocol {
-        // `l4proto` matches the protocol. `of_protocol` declares it to the xtables matches, which require that.
-        nft = nft.l4proto(number).of_protocol(number);
+        // The xtables matches require that the rule also declares its protocol.
+        nft = nft.l4proto(number).declare_protocol(number);
     }
 
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
-        if let Some(condition @ Condition { not, value }) = net {
+        if let Some(condition @ Condition { is_negated, value }) = net {
             // Refuse a negated /0: `address` writes no match for /0, so the rule would match every packet.
-            if Family::of(value.addr()) != family || (*not && value.prefix_len() == 0) {
+            if Family::of(value.addr()) != family || (*is_negated && value.prefix_len() == 0) {
                 return None;
             }
             nft = nft.address(selector, *value, operator(condition));
@@ -60,7 +60,7 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
 
     for rule_match in &rule.matches {
         let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
-        nft = nft.then([Expression::Xtables { target: false, name, revision: revision.into(), data }]);
+        nft = nft.then([Expression::Xtables { is_target: false, name, revision: revision.into(), data }]);
     }
     // `iptables-nft` gives every rule a counter.
     nft = nft.then([Expression::Counter]);
@@ -73,13 +73,13 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
         Some(Target::Goto(chain)) => nft.verdict(Verdict::Goto(chain.clone())),
         Some(target) => {
             let Extension { name, revision, data } = target.to_kernel(family)?;
-            nft.then([Expression::Xtables { target: true, name, revision: revision.into(), data }])
+            nft.then([Expression::Xtables { is_target: true, name, revision: revision.into(), data }])
         }
     })
 }
 
 const fn operator<T>(condition: &Condition<T>) -> Operator {
-    if condition.not { Operator::NotEqual } else { Operator::Equal }
+    if condition.is_negated { Operator::NotEqual } else { Operator::Equal }
 }
 
 /// Translates changes to the steps of a transaction. Fails if cnm cannot encode an option of a rule.
@@ -123,23 +123,23 @@ pub(crate) fn steps(nft: &mut Nft, family: Family, changes: &[Change]) -> Result
     Ok(steps)
 }
 
-/// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `to` is not empty, lists only
-/// jumps to these chains.
+/// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `jump_targets` is not empty,
+/// lists only jumps to these chains.
 pub(crate) fn list_rules(
     nft: &mut Nft,
     table: Table,
     chain: Option<&str>,
-    to: &[&str],
+    jump_targets: &[&str],
     keep: &dyn Fn(&Rule) -> bool,
 ) -> Result<Vec<ListedRule>, KernelError> {
-    let jumps = |(name, data): (&[u8], Attributes<'_>)| {
+    let is_wanted_jump = |(name, data): (&[u8], Attributes<'_>)| {
         let verdict = (name == b"immediate\0").then(|| wire::verdict(data)).flatten();
-        verdict.is_some_and(|verdict| verdict.chain().is_some_and(|chain| to.contains(&chain)))
+        verdict.is_some_and(|verdict| verdict.chain().is_some_and(|chain| jump_targets.contains(&chain)))
     };
     let family = if table.family == TableFamily::Ipv6 { Family::V6 } else { Family::V4 };
     nft.list_rules(table, chain, |attributes| {
         // A chain may have thousands of rules, so only those that are wanted are parsed.
-        if !to.is_empty() && !expressions(attributes).last().is_some_and(jumps) {
+        if !jump_targets.is_empty() && !expressions(attributes).last().is_some_and(is_wanted_jump) {
             return None;
         }
 
@@ -165,7 +165,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn add(&mut self, name: &[u8], data: Attributes<'a>) {
-        let known = match name {
+        let parsed = match name {
             b"meta\0" => {
                 self.load(data.find(NFTA_META_DREG), data.find(NFTA_META_KEY).map(|key| Selector::Meta(be32(key))))
             }
@@ -183,15 +183,15 @@ impl<'a> Parser<'a> {
             b"cmp\0" => self.compare(data),
             b"counter\0" => Some(()),
             b"immediate\0" => self.set_verdict(data),
-            b"match\0" => extension(data).map(|(name, revision, data)| {
+            b"match\0" => parse_extension(data).map(|(name, revision, data)| {
                 self.rule.matches.push(Match::from_kernel(name, revision, data, self.rule.protocol));
             }),
-            b"target\0" => extension(data).map(|(name, revision, data)| {
+            b"target\0" => parse_extension(data).map(|(name, revision, data)| {
                 self.rule.target = Some(Target::from_kernel(name, revision, data, self.family));
             }),
             _ => None,
         };
-        if known.is_none() {
+        if parsed.is_none() {
             self.rule.matches.push(Match::Other(read_text(name)));
         }
     }
@@ -210,7 +210,7 @@ impl<'a> Parser<'a> {
     }
 
     fn compare(&mut self, data: Attributes<'a>) -> Option<()> {
-        let not = match be32(data.find(NFTA_CMP_OP)?) {
+        let is_negated = match be32(data.find(NFTA_CMP_OP)?) {
             NFT_CMP_EQ => false,
             NFT_CMP_NEQ => true,
             _ => return None,
@@ -220,24 +220,25 @@ impl<'a> Parser<'a> {
         let loaded = self.loaded.take()?;
         let family = self.family;
         let rule = &mut self.rule;
-        let is = |selector: Selector| match (selector, loaded) {
+        let has_loaded = |selector: Selector| match (selector, loaded) {
             // Ignore the length: a rule may load only the prefix of an address.
-            (Selector::Payload { base, offset, .. }, Selector::Payload { base: b, offset: o, .. }) => {
-                (base, offset) == (b, o)
-            }
+            (
+                Selector::Payload { base, offset, .. },
+                Selector::Payload { base: loaded_base, offset: loaded_offset, .. },
+            ) => (base, offset) == (loaded_base, loaded_offset),
             _ => selector == loaded,
         };
 
         // Older versions of iptables encode `-p` as a load of the IP header's protocol field, not as `meta l4proto`.
-        let protocol =
+        let protocol_field =
             Selector::Payload { base: NETWORK_HEADER, offset: if family.is_v6() { 6 } else { 9 }, length: 1 };
-        if loaded == Selector::MARK && !not {
+        if loaded == Selector::MARK && !is_negated {
             let number = |bytes: &[u8]| Some(u32::from_ne_bytes(bytes.try_into().ok()?));
             rule.matches.push(Match::Mark(number(bytes)?, mask.map_or(Some(u32::MAX), number)?));
         } else if let Selector::Ct(_) = loaded {
             // Saving and restoring the ruleset with nft(8) turns iptables' `-m conntrack` into a native `ct state` or
             // `ct status` match. Such a match is encoded as `value & mask != 0`, so reject any other comparison.
-            if !not || bytes != [0; 4] {
+            if !is_negated || bytes != [0; 4] {
                 return None;
             }
             let bits = u32::from_ne_bytes(mask?.try_into().ok()?);
@@ -246,19 +247,19 @@ impl<'a> Parser<'a> {
                 (Selector::CT_STATUS, IPS_DST_NAT) => Match::Redirected,
                 _ => return None,
             });
-        } else if is(Selector::saddr(family)) {
-            rule.source = Some(Condition { not, value: net(family, bytes, mask)? });
-        } else if is(Selector::daddr(family)) {
-            rule.destination = Some(Condition { not, value: net(family, bytes, mask)? });
+        } else if has_loaded(Selector::saddr(family)) {
+            rule.source = Some(Condition { is_negated, value: parse_subnet(family, bytes, mask)? });
+        } else if has_loaded(Selector::daddr(family)) {
+            rule.destination = Some(Condition { is_negated, value: parse_subnet(family, bytes, mask)? });
         } else if mask.is_some() {
             return None;
         } else if loaded == Selector::IIFNAME {
-            rule.in_interface = Some(device(not, bytes)?);
+            rule.in_interface = Some(parse_interface(is_negated, bytes)?);
         } else if loaded == Selector::OIFNAME {
-            rule.out_interface = Some(device(not, bytes)?);
-        } else if (loaded == Selector::L4PROTO || loaded == protocol) && !not {
+            rule.out_interface = Some(parse_interface(is_negated, bytes)?);
+        } else if (loaded == Selector::L4PROTO || loaded == protocol_field) && !is_negated {
             rule.protocol = bytes.first().copied();
-        } else if loaded == Selector::DPORT && !not && rule.protocol.and_then(Protocol::of_number).is_some() {
+        } else if loaded == Selector::DPORT && !is_negated && rule.protocol.and_then(Protocol::of_number).is_some() {
             rule.matches.push(Match::DestinationPort(u16::from_be_bytes(bytes.try_into().ok()?)));
         } else {
             return None;
@@ -279,18 +280,18 @@ impl<'a> Parser<'a> {
 }
 
 /// Returns the name, revision and data of a match or target.
-fn extension(data: Attributes<'_>) -> Option<(&[u8], u32, &[u8])> {
+fn parse_extension(data: Attributes<'_>) -> Option<(&[u8], u32, &[u8])> {
     let name = data.find(NFTA_TARGET_NAME)?.strip_suffix(&[0])?;
     Some((name, be32(data.find(NFTA_TARGET_REV)?), data.find(NFTA_TARGET_INFO)?))
 }
 
 /// Parses an interface name. Returns `None` for a wildcard like `cni+`, which has no terminating NUL.
-fn device(not: bool, bytes: &[u8]) -> Option<Condition<String>> {
-    bytes.contains(&0).then(|| Condition { not, value: read_text(bytes) })
+fn parse_interface(is_negated: bool, bytes: &[u8]) -> Option<Condition<String>> {
+    bytes.contains(&0).then(|| Condition { is_negated, value: read_text(bytes) })
 }
 
 /// Parses the subnet in an address comparison. Without a mask, `bytes` holds exactly the prefix.
-fn net(family: Family, bytes: &[u8], mask: Option<&[u8]>) -> Option<IpNet> {
+fn parse_subnet(family: Family, bytes: &[u8], mask: Option<&[u8]>) -> Option<IpNet> {
     let address = |bytes: &[u8]| {
         let mut octets = [0; 16];
         octets.get_mut(..bytes.len())?.copy_from_slice(bytes);

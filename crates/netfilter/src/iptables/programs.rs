@@ -29,8 +29,8 @@ pub(crate) struct Program {
 impl Program {
     /// Returns the programs that the host calls `iptables` or `ip6tables`.
     pub(crate) fn default(family: Family) -> Self {
-        let this = Self { variant: Variant::Default, family };
-        let file = this.find("restore").ok().and_then(|path| path.canonicalize().ok());
+        let host_default = Self { variant: Variant::Default, family };
+        let file = host_default.find("restore").ok().and_then(|path| path.canonicalize().ok());
         // Recognise the variant by the multi-call binary to which `iptables-restore` links. Any other file is
         // treated as a wrapper script.
         let variant = match file.as_ref().and_then(|file| file.file_name()?.to_str()) {

@@ -117,14 +117,14 @@ impl<'a> Tables<'a> {
     pub(crate) fn may_drop(&self, table: &str, name: &str) -> bool {
         let Self::Saved { chains, rules } = self else { return true };
         chains.iter().any(|chain| (chain.table, chain.name, chain.policy) == (table, name, "DROP"))
-            || rules.iter().any(|(of, listed)| (*of, listed.chain.as_str()) == (table, name))
+            || rules.iter().any(|(rule_table, listed)| (*rule_table, listed.chain.as_str()) == (table, name))
     }
 
     /// Whether a base chain has the policy drop.
     pub(crate) fn has_policy_drop(&mut self, table: &'static str, name: &str) -> Result<bool, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
-                Ok(chain_state(nft, *family, table, name)?.is_some_and(|state| state.drops))
+                Ok(chain_state(nft, *family, table, name)?.is_some_and(|state| state.has_policy_drop))
             }
             Self::Saved { chains, .. } => Ok(chains.contains(&SavedChain { table, name, policy: "DROP" })),
         }
@@ -135,11 +135,11 @@ impl<'a> Tables<'a> {
     pub(crate) fn count_uses(&mut self, table: &'static str, name: &str) -> Result<usize, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
-                Ok(chain_state(nft, *family, table, name)?.unwrap_or_default().uses as usize)
+                Ok(chain_state(nft, *family, table, name)?.unwrap_or_default().use_count as usize)
             }
             Self::Saved { rules, .. } => {
-                let uses = |listed: &ListedRule| listed.chain == name || listed.rule.jump() == Some(name);
-                Ok(rules.iter().filter(|(of, listed)| *of == table && uses(listed)).count())
+                let is_use = |listed: &ListedRule| listed.chain == name || listed.rule.jump() == Some(name);
+                Ok(rules.iter().filter(|(rule_table, listed)| *rule_table == table && is_use(listed)).count())
             }
         }
     }
@@ -168,15 +168,15 @@ impl<'a> Tables<'a> {
     pub(crate) fn missing(&mut self, mut required: Vec<RequiredRule>) -> Result<Vec<RequiredRule>, KernelError> {
         let chains: BTreeSet<(&str, String)> = required.iter().map(|rule| (rule.table, rule.chain.clone())).collect();
         for (table, chain) in chains {
-            let is_here = |required: &&RequiredRule| required.table == table && required.chain == chain;
+            let is_in_chain = |required: &&RequiredRule| required.table == table && required.chain == chain;
             let wanted: HashSet<Rule> =
-                required.iter().filter(is_here).map(|required| required.rule.without_comments()).collect();
+                required.iter().filter(is_in_chain).map(|required| required.rule.without_comments()).collect();
             // If all wanted rules are jumps, pass their targets to `list`, which then need not parse the other rules.
             let jumps: Option<Vec<&str>> = wanted.iter().map(Rule::jump).collect();
             let is_wanted = |rule: &Rule| wanted.contains(&rule.without_comments());
             let listed = self.list(table, Some(&chain), &jumps.unwrap_or_default(), &is_wanted)?;
             let existing: HashSet<Rule> = listed.iter().map(|listed| listed.rule.without_comments()).collect();
-            required.retain(|rule| !is_here(&rule) || !existing.contains(&rule.rule.without_comments()));
+            required.retain(|rule| !is_in_chain(&rule) || !existing.contains(&rule.rule.without_comments()));
         }
         Ok(required)
     }
@@ -213,38 +213,39 @@ impl<'a> Tables<'a> {
         Ok(changes)
     }
 
-    /// Lists the rules that jump to the chain `to`, for example to delete them before that chain.
+    /// Lists the rules that jump to the chain `target`, for example to delete them before that chain.
     ///
-    /// With netlink, only the chains `from` are searched, because reading a whole table is slow. A missed jump makes
-    /// the deletion of `to` fail. [`Iptables::change`] then retries with `iptables-save`, which lists all chains.
+    /// With netlink, only the chains `source_chains` are searched, because reading a whole table is slow. A missed jump
+    /// makes the deletion of `target` fail. [`Iptables::change`] then retries with `iptables-save`, which lists all
+    /// chains.
     pub(crate) fn jumps(
         &mut self,
         table: &'static str,
-        from: &[&str],
-        to: &str,
+        source_chains: &[&str],
+        target: &str,
     ) -> Result<Vec<ListedRule>, KernelError> {
         if matches!(self, Self::Saved { .. }) {
-            return self.all_rules(table, &|rule| rule.jump() == Some(to));
+            return self.all_rules(table, &|rule| rule.jump() == Some(target));
         }
         let mut jumps = Vec::new();
-        for chain in from {
-            jumps.extend(self.list(table, Some(chain), &[to], &|_| true)?);
+        for chain in source_chains {
+            jumps.extend(self.list(table, Some(chain), &[target], &|_| true)?);
         }
         Ok(jumps)
     }
 
-    /// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `to` is not empty, the
-    /// netlink reader skips all rules except jumps to these chains.
+    /// Lists the rules for which `keep` returns true, in one chain or in the whole table. If `jump_targets` is not
+    /// empty, the netlink reader skips all rules except jumps to these chains.
     fn list(
         &mut self,
         table: &'static str,
         chain: Option<&str>,
-        to: &[&str],
+        jump_targets: &[&str],
         keep: &dyn Fn(&Rule) -> bool,
     ) -> Result<Vec<ListedRule>, KernelError> {
         match self {
             Self::Netlink { nft, family } => {
-                nf_tables_variant::list_rules(nft, nft_table(*family, table), chain, to, keep)
+                nf_tables_variant::list_rules(nft, nft_table(*family, table), chain, jump_targets, keep)
             }
             Self::Saved { rules, .. } => {
                 let of_chain = |listed: &ListedRule| chain.is_none_or(|chain| chain == listed.chain);
@@ -264,10 +265,10 @@ fn chain_state(
     Ok(nft.ask(&[Request::Chain(nft_table(family, table), name)])?.replies[0].chain())
 }
 
-/// Returns the change that inserts a rule into a chain. `first` holds the existing rules that must stay before it.
-fn insert_after(table: &'static str, chain: String, first: &[ListedRule], rule: Rule) -> Change {
-    match first.last() {
-        Some(previous) => Change::InsertAfter { table, previous: previous.clone(), number: first.len(), rule },
+/// Returns the change that inserts a rule into a chain. `preceding` holds the existing rules that must stay before it.
+fn insert_after(table: &'static str, chain: String, preceding: &[ListedRule], rule: Rule) -> Change {
+    match preceding.last() {
+        Some(previous) => Change::InsertAfter { table, previous: previous.clone(), number: preceding.len(), rule },
         None => Change::Insert(table, chain, rule),
     }
 }

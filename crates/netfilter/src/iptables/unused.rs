@@ -49,7 +49,7 @@ fn delete_empty_table(nft: &mut Nft, family: Family) -> Result<(), KernelError> 
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let chains = nft.chains(Some(table))?;
-        let is_empty = matches!(&chains[..], [chain] if chain.name == FORWARD && !chain.state.drops)
+        let is_empty = matches!(&chains[..], [chain] if chain.name == FORWARD && !chain.state.has_policy_drop)
             && nft.rules(table, FORWARD)?.is_empty()
             && nft.sets(table)?.is_empty();
         let steps = if is_empty { vec![Step::DeleteTable(table)] } else { Vec::new() };

@@ -33,18 +33,18 @@ pub(crate) const VERSION: &str = "layout-4";
 /// consider the tables outdated, and replace them.
 pub(super) const COMPATIBLE_VERSIONS: [&str; 2] = ["layout-2", "layout-3"];
 /// The comment of both tables.
-pub(super) const COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
+pub(super) const TABLE_COMMENT: &str = "container networks; made by cnm 0.4.0 or newer";
 
 /// Returns the steps that create one of cnm's tables, and the empty chains that state its layout version (`layout-4`).
-pub(super) fn create_version(table: Table) -> impl Iterator<Item = Step> {
+pub(super) fn create_versioned_table(table: Table) -> impl Iterator<Item = Step> {
     let chains =
         COMPATIBLE_VERSIONS.into_iter().chain([VERSION]).map(move |name| Step::EnsureChain(table, name.into()));
-    std::iter::once(Step::AddTable(table, COMMENT)).chain(chains)
+    std::iter::once(Step::AddTable(table, TABLE_COMMENT)).chain(chains)
 }
 
 /// Defines a set in table `inet cnm`.
 pub(crate) const fn set(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { table: INET, name, key, value: Value::None, intervals: false, anonymous: 0 }
+    Set { table: INET, name, key, value: Value::None, intervals: false, anonymous_id: 0 }
 }
 
 /// Defines a map in table `inet cnm` from a key to a chain.
@@ -96,12 +96,12 @@ impl Chain {
 /// to them.
 pub(crate) fn have_all_rules(chains: &[Chain], replies: &[Reply]) -> bool {
     // A chain's use count is the number of its rules plus the number of jumps to it.
-    let uses = |chain: &Chain| {
+    let use_count = |chain: &Chain| {
         let rules = chains.iter().flat_map(|other| &other.rules);
         chain.rules.len() + rules.filter(|rule| rule.target() == Some(&chain.name)).count()
     };
-    let counted = replies.iter().map(|reply| reply.chain().map(|state| state.uses as usize));
-    counted.eq(chains.iter().map(|chain| Some(uses(chain))))
+    let counted = replies.iter().map(|reply| reply.chain().map(|state| state.use_count as usize));
+    counted.eq(chains.iter().map(|chain| Some(use_count(chain))))
 }
 
 /// The part of a firewall feature, such as masquerading, that exists once per host: its sets, and the chains that look
@@ -114,17 +114,17 @@ pub(crate) struct Base {
     pub(crate) table: Table,
     pub(crate) sets: &'static [&'static Set],
     /// The names of chains that are created empty. Their rules are added separately, for example by the administrator.
-    pub(crate) open_chains: &'static [&'static str],
+    pub(crate) empty_chains: &'static [&'static str],
     /// Returns the chains in creation order: the target of a jump comes first.
     pub(crate) chains: fn() -> Vec<Chain>,
 }
 
 impl Base {
-    /// Returns the steps that create the table, the sets and the initially empty `open_chains`, unless they exist.
+    /// Returns the steps that create the table, the sets and the `empty_chains`, unless they exist.
     pub(crate) fn create_objects(&self) -> impl Iterator<Item = Step> {
         let sets = self.sets.iter().copied().map(Step::AddSet);
-        let open_chains = self.open_chains.iter().map(|name| Step::EnsureChain(self.table, (*name).into()));
-        create_version(self.table).chain(sets).chain(open_chains)
+        let empty_chains = self.empty_chains.iter().map(|name| Step::EnsureChain(self.table, (*name).into()));
+        create_versioned_table(self.table).chain(sets).chain(empty_chains)
     }
 }
 
@@ -189,14 +189,14 @@ impl SharedChain {
         if let Some(subnet) = self.subnet {
             name = format!("{name}-{}", subnet.to_string().replace(':', "_"));
         }
-        self.arguments.iter().fold(name, |name, argument| format!("{name}{ARGUMENT}{}", escape(argument)))
+        self.arguments.iter().fold(name, |name, argument| format!("{name}{ARGUMENT_SEPARATOR}{}", escape(argument)))
     }
 
     /// Parses the name of a chain of one of these kinds. `None` for other chains.
     pub(crate) fn parse(name: &str, kinds: &[&'static ChainKind]) -> Option<Self> {
         let kind =
             kinds.iter().find(|kind| name.strip_prefix(kind.prefix).is_some_and(|rest| rest.starts_with('-')))?;
-        let mut parts = name[kind.prefix.len() + 1..].split(ARGUMENT);
+        let mut parts = name[kind.prefix.len() + 1..].split(ARGUMENT_SEPARATOR);
         let rest = parts.next()?;
         let arguments = parts.map(unescape).collect::<Option<_>>()?;
 
@@ -228,7 +228,7 @@ impl SharedChain {
 
     /// Returns the element of [`CHAIN_OWNERS`] that records that a network needs the chain.
     pub(crate) fn network_owner_element(&self, network: &str) -> Element {
-        self.owner_element(marks(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
+        self.owner_element(hash_to_key(&OwnerTag::network_hash(network)), OwnerTag::shared_comment(network))
     }
 
     /// Returns the element of [`CHAIN_OWNERS`] that keeps this chain from being deleted while one endpoint needs it.
@@ -236,7 +236,7 @@ impl SharedChain {
     /// This is for networks whose main plugin, like `bridge`, comes from another project. Such a plugin would never
     /// delete an element for the whole network, as cnm's main plugins do when the last endpoint leaves.
     pub(crate) fn endpoint_owner_element(&self, owner: &Owner) -> Element {
-        self.owner_element(marks(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
+        self.owner_element(hash_to_key(&OwnerTag::short_hash(&owner.tag().to_string())), owner.comment())
     }
 
     /// Returns the element of [`CHAIN_OWNERS`] for the network or endpoint with this 8-byte hash.
@@ -245,7 +245,7 @@ impl SharedChain {
     /// `nft -f`. A missing mark thus tells cnm that the chain may date from an older configuration of the network.
     pub(crate) fn owner_element(&self, hash: Key, comment: String) -> Element {
         let name = self.name();
-        let key = hash.bytes(&marks(&OwnerTag::short_hash(&name)).done());
+        let key = hash.bytes(&hash_to_key(&OwnerTag::short_hash(&name)).into_bytes());
         Element {
             verdict: Some(Verdict::Goto(name)),
             comment,
@@ -257,13 +257,13 @@ impl SharedChain {
 
 /// Packs a hexadecimal hash into a set key, eight digits per field. The fields have the nftables type `mark`, which
 /// nft(8) prints in hexadecimal, so a listing shows the hash's digits.
-pub(crate) fn marks(digits: &str) -> Key {
+pub(crate) fn hash_to_key(digits: &str) -> Key {
     let words = (0..).step_by(8).map_while(|at| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok());
     words.fold(Key::default(), |key, mark| key.bytes(&mark.to_ne_bytes()))
 }
 
 /// The separator before each argument in a chain's name. [`escape`] never produces it.
-const ARGUMENT: &str = "//";
+const ARGUMENT_SEPARATOR: &str = "//";
 
 fn escape(device: &str) -> String {
     let escape = |byte: u8| match byte {

@@ -25,4 +25,4 @@ pub(crate) mod upgrade;
 mod vxlan;
 pub(crate) mod vxlan_senders;
 
-pub(crate) use required::{ENDPOINT_SETS, Required};
+pub(crate) use required::{ENDPOINT_SETS, RequiredObjects};

@@ -11,12 +11,12 @@ use crate::nftables::definition::INET;
 use crate::wire::{Expression, Hook, HookPoint, Nft, Request, Rule, Step};
 
 /// Look-ups of cnm's NAT chains. If one of the chains exists, the kernel evidently has the required modules, and the
-/// slow test by `find_missing` is unnecessary.
+/// slow test by `check_available` is unnecessary.
 pub(crate) const REQUESTS: [Request<'static>; 2] =
     [Request::Chain(INET, "ipmasq-postrouting"), Request::Chain(INET, "publish-prerouting")];
 
 /// Fails with the name of the first missing kernel module. The test is a dry run that takes about 10 ms.
-pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {
+pub(crate) fn check_available(nft: &mut Nft) -> Result<(), KernelError> {
     let chain = |name: &str, point| Step::AddChain(INET, name.into(), Some(Hook::nat(point, 0)));
     let rule = |chain: &str, rule| Step::AddRule(INET, chain.into(), rule);
     let dnat = Rule::default().then([Expression::Immediate(vec![0; 8]), Expression::Dnat { family: Family::V4 }]);
@@ -31,7 +31,7 @@ pub(crate) fn find_missing(nft: &mut Nft) -> Result<(), KernelError> {
     ]
     .into_iter()
     .unzip();
-    match nft.try_out(&steps)? {
+    match nft.dry_run(&steps)? {
         Some((step, ENOENT)) => {
             let module = modules[step];
             let message = format!("this kernel lacks the module {module}: install it, or use the iptables backend");

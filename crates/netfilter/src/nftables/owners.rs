@@ -20,13 +20,13 @@ use crate::foreign::forward_accept::InboundConnections;
 use crate::foreign::records;
 use crate::nftables::definition::{CHAIN_OWNERS, Scope, SharedChain};
 use crate::nftables::features::{ingress_policy, masquerade};
-use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required};
+use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects};
 use crate::nftables::vxlan::OVERLAYS;
 use crate::wire::{Element, Nft};
 
 /// Lists the networks and endpoints that have shared chains, VXLAN rules or `macspoofchk` elements in cnm's tables.
 pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
-    let of_chain = |chain_owner: &Element| {
+    let parse_chain_owner = |chain_owner: &Element| {
         // The interface and the subnet come from the chain's name. They stay empty if the name has the format of an
         // older release, which cannot be parsed.
         let (device, subnet) =
@@ -34,10 +34,11 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
         RuleOwner::of_comment(&chain_owner.comment, &device, subnet.map(|subnet| subnet.addr()))
     };
     // The key of a `macspoofchk` element begins with the name of the bridge port.
-    let of_port = |source: &Element| RuleOwner::of_comment(&source.comment, &netlink::read_text(&source.key), None);
+    let parse_port_owner =
+        |source: &Element| RuleOwner::of_comment(&source.comment, &netlink::read_text(&source.key), None);
 
-    let mut owners = Vec::from_iter(nft.elements(&[&CHAIN_OWNERS, &OVERLAYS])?.iter().filter_map(of_chain));
-    owners.extend(nft.elements(&ENDPOINT_SETS)?.iter().filter_map(of_port));
+    let mut owners = Vec::from_iter(nft.elements(&[&CHAIN_OWNERS, &OVERLAYS])?.iter().filter_map(parse_chain_owner));
+    owners.extend(nft.elements(&ENDPOINT_SETS)?.iter().filter_map(parse_port_owner));
     Ok(owners)
 }
 
@@ -54,21 +55,22 @@ pub(crate) fn is_loaded(chain_owner: &Element) -> bool {
 /// Finds the chains that an endpoint or its network has left from an earlier configuration. Returns their elements in
 /// `chain_users`, the map that records who needs each chain.
 ///
-/// `all` is the content of that map. `intents` describes the rules that the current configuration needs.
+/// `chain_owners` is the content of that map. `intents` describes the rules that the current configuration needs.
 ///
 /// Such chains exist if a [restored ruleset](is_loaded) has the network's earlier options or subnet, or if
 /// `acceptPublishedPorts` has changed.
-pub(crate) fn find_contradicting(all: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
+pub(crate) fn find_contradicting(chain_owners: &[Element], owner: &Owner, intents: &[Intent]) -> Vec<Element> {
     let tags = [OwnerTag::shared(&owner.network), owner.tag()];
-    let required = Required::of(owner, intents).elements;
-    let mut owners = Vec::from_iter(
-        all.iter()
+    let required_elements = RequiredObjects::for_intents(owner, intents).elements;
+    let mut contradicting = Vec::from_iter(
+        chain_owners
+            .iter()
             .filter(|chain_owner| OwnerTag::read(&chain_owner.comment).is_some_and(|tag| tags.contains(&tag)))
             .cloned(),
     );
-    owners.retain(|chain_owner| !required.iter().any(|one| one.has_same_key(chain_owner)));
-    owners.retain(|chain_owner| intents.iter().any(|intent| contradicts(chain_owner, intent)));
-    owners
+    contradicting.retain(|chain_owner| !required_elements.iter().any(|element| element.has_same_key(chain_owner)));
+    contradicting.retain(|chain_owner| intents.iter().any(|intent| contradicts(chain_owner, intent)));
+    contradicting
 }
 
 /// Whether the chain in `chain_owner` is left from the network's earlier configuration.
@@ -94,14 +96,14 @@ fn contradicts(chain_owner: &Element, intent: &Intent) -> bool {
     match intent {
         Intent::Forward(forwarding) => {
             let recorded = records::accept_of(chain).and_then(|accept| accept.accepts_published);
-            let has_other_setting = recorded.is_some() && recorded != forwarding.accepts_published;
-            has_other_setting
+            let has_other_accept_setting = recorded.is_some() && recorded != forwarding.accepts_published;
+            has_other_accept_setting
                 || (is_loaded(chain_owner) && is_policy && forwarding.device.as_ref() == Some(&chain.device))
         }
         _ if !is_loaded(chain_owner) => false,
         Intent::Masquerade { device, address, .. } | Intent::Inbound { device, address, .. } => {
             // `InboundConnections::All` comes from a gateway mode, so such a chain belongs to the main plugin.
-            let is_subnet_option = masquerade::is_chain(chain) || inbound == Some(InboundConnections::All);
+            let is_subnet_option = masquerade::is_masquerading_chain(chain) || inbound == Some(InboundConnections::All);
             *device == chain.device && (is_main_option || (is_subnet_option && overlaps(address)))
         }
         Intent::Isolate { device, .. } => *device == chain.device && is_main_option,

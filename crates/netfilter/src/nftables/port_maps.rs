@@ -20,7 +20,7 @@ use crate::wire::{DataType, Expression, Hook, HookPoint, Operator, Rule, Selecto
 
 /// The conntrack label for connections that were sent to an address of the host. It is set before DNAT, because later
 /// rules do not see the original destination. Named labels are numbered from 0, so 126 is unlikely to collide.
-pub(super) const TO_HOST: u8 = 126;
+pub(super) const TO_HOST_LABEL: u8 = 126;
 
 /// The sets and maps for the published ports of one address family.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub(crate) const fn maps(family: Family) -> &'static PortMaps {
 /// The chain with the DNAT rules.
 const PUBLISH: &str = "publish";
 /// The chain with the rules for ports that have portmap's `conditionsV4` or `conditionsV6`.
-pub(crate) const CONDITIONAL: &str = "publish-conditional";
+pub(crate) const CONDITIONAL_CHAIN: &str = "publish-conditional";
 
 pub(crate) static BASE: Base = Base {
     table: INET,
@@ -108,13 +108,14 @@ pub(crate) static BASE: Base = Base {
         &PUBLISHERS,
     ],
     // This chain is created empty. Other modules add its rules.
-    open_chains: &[CONDITIONAL],
+    empty_chains: &[CONDITIONAL_CHAIN],
     chains: || {
         let jump = |reason| Rule::default().daddr_local().verdict(Verdict::Jump(PUBLISH.into())).comment(reason);
 
-        let label = Rule::default().set_label(TO_HOST).comment("for publish-postrouting");
-        let conditional = Rule::default().verdict(Verdict::Jump(CONDITIONAL.into())).comment("ports with conditions");
-        let rules = [vec![label, conditional], redirect(Family::V4), redirect(Family::V6)].concat();
+        let label = Rule::default().set_label(TO_HOST_LABEL).comment("for publish-postrouting");
+        let conditional =
+            Rule::default().verdict(Verdict::Jump(CONDITIONAL_CHAIN.into())).comment("ports with conditions");
+        let rules = [vec![label, conditional], dnat_rules(Family::V4), dnat_rules(Family::V6)].concat();
 
         vec![
             Chain { table: INET, name: PUBLISH.into(), hook: None, rules },
@@ -131,7 +132,7 @@ pub(crate) static BASE: Base = Base {
                 vec![jump("from the host to its own address")],
             ),
             // Runs before `ipmasq-postrouting`, because only the first source NAT of a connection counts.
-            Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade()),
+            Chain::with_hook("publish-postrouting", Hook::nat(HookPoint::Postrouting, 99), masquerade_rules()),
             // Drops packets from outside that are addressed to 127.0.0.0/8. This chain must run before all DNAT chains,
             // because the kernel calls no further NAT chain after a redirection.
             Chain::with_hook(
@@ -150,32 +151,29 @@ const fn key_fields(interface: Selector, family: Family) -> [Selector; 4] {
 }
 
 /// Returns the DNAT rules. The first match wins, so the most specific map comes first.
-fn redirect(family: Family) -> Vec<Rule> {
+fn dnat_rules(family: Family) -> Vec<Rule> {
     const FROM_NETWORK: &str = "from another network of the container";
     let maps = maps(family);
-    let key = key_fields(Selector::IIFNAME, family);
-    let lookups: [(&[Selector], &'static Set, &str); 4] = [
-        (&key, &maps.interface_host_ports, FROM_NETWORK),
-        (&[Selector::IIFNAME, Selector::L4PROTO, Selector::DPORT], &maps.interface_ports, FROM_NETWORK),
-        (&key[1..], &maps.host_ports, "to a port with hostIP"),
-        (&key[2..], &maps.ports, "to a port of all addresses"),
-    ];
-
-    let rule = |(selectors, map, reason)| {
-        Rule::default().family(family).lookup(selectors, map).then([Expression::Dnat { family }]).comment(reason)
+    let [interface, address, protocol, port] = key_fields(Selector::IIFNAME, family);
+    let dnat = |key: &[Selector], map, reason| {
+        Rule::default().family(family).lookup(key, map).then([Expression::Dnat { family }]).comment(reason)
     };
-    let mut rules = lookups.map(rule).to_vec();
-    // `keep_loopback` exempts addresses like 127.0.0.53 from DNAT. Insert it after the look-ups for ports with a
-    // hostIP, so that a port can still be published explicitly at such an address.
-    rules.insert(3, keep_loopback(family));
-    rules
+    vec![
+        dnat(&[interface, address, protocol, port], &maps.interface_host_ports, FROM_NETWORK),
+        dnat(&[interface, protocol, port], &maps.interface_ports, FROM_NETWORK),
+        dnat(&[address, protocol, port], &maps.host_ports, "to a port with hostIP"),
+        // Exempt addresses like 127.0.0.53 only after the look-ups for ports with a hostIP, so that a port can still be
+        // published explicitly at such an address.
+        loopback_exemption(family),
+        dnat(&[protocol, port], &maps.ports, "to a port of all addresses"),
+    ]
 }
 
 /// Returns the rule that exempts loopback addresses from the DNAT of published ports:
 ///
 /// - IPv4: all except 127.0.0.1, so that a host service like the resolver at 127.0.0.53 stays reachable.
 /// - IPv6: `::1`, because the kernel cannot forward packets with that address.
-pub(super) fn keep_loopback(family: Family) -> Rule {
+pub(super) fn loopback_exemption(family: Family) -> Rule {
     let rule = if family.is_v6() {
         Rule::default().daddr(IpAddr::from(Ipv6Addr::LOCALHOST).into())
     } else {
@@ -190,35 +188,39 @@ pub(super) fn keep_loopback(family: Family) -> Rule {
 
 /// Returns the rules that masquerade hairpin and `masqAll` connections to published ports. They do not affect
 /// connections to a container's own address, or connections that other programs redirect, such as Kubernetes services.
-fn masquerade() -> Vec<Rule> {
+fn masquerade_rules() -> Vec<Rule> {
     let mut rules = Vec::new();
     for family in Family::BOTH {
-        let to = key_fields(Selector::OIFNAME, family);
-        let from = key_fields(Selector::IIFNAME, family);
+        let output_key = key_fields(Selector::OIFNAME, family);
+        let input_key = key_fields(Selector::IIFNAME, family);
         let hairpins = &maps(family).hairpins;
-        let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST);
+        let redirected = || Rule::default().family(family).redirected().has_label(TO_HOST_LABEL);
 
-        rules.push((redirected().lookup(&to, &maps(family).masqueraded), "masqAll"));
-        rules.push((redirected().lookup(&from, hairpins), "from the container's own network"));
+        rules.push((redirected().lookup(&output_key, &maps(family).masqueraded), "masqAll"));
+        rules.push((redirected().lookup(&input_key, hairpins), "from the container's own network"));
         // With `bridge-nf-call-iptables`, a packet from a container on the same bridge is bridged after DNAT, and has
         // no input interface in postrouting (index 0). The host's own packets have none either, so exclude local source
         // addresses.
         let bridged = redirected().is(Selector::IIF, [0; 4]).saddr_not_local();
-        rules.push((bridged.lookup(&to, hairpins), "the same with bridge-nf-call-iptables, which hides the interface"));
+        rules.push((
+            bridged.lookup(&output_key, hairpins),
+            "the same with bridge-nf-call-iptables, which hides the interface",
+        ));
         if !family.is_v6() {
             // Only IPv4 needs this rule: the kernel never sends packets from ::1 to other interfaces.
-            let loopback = Rule::default().saddr(LOOPBACK).redirected().has_label(TO_HOST);
-            rules.push((loopback.lookup(&to, hairpins), "from a loopback address of the host"));
+            let loopback = Rule::default().saddr(LOOPBACK).redirected().has_label(TO_HOST_LABEL);
+            rules.push((loopback.lookup(&output_key, hairpins), "from a loopback address of the host"));
         }
     }
 
-    let others = Rule::default().not_redirected().verdict(Verdict::Return).comment("not to a published port");
+    let skip_unredirected =
+        Rule::default().not_redirected().verdict(Verdict::Return).comment("not to a published port");
     let rules = rules.into_iter().map(|(rule, reason)| rule.then([Expression::Masquerade]).comment(reason));
-    std::iter::once(others).chain(rules).collect()
+    std::iter::once(skip_unredirected).chain(rules).collect()
 }
 
 /// The index of `lo` in every network namespace.
-const LO: u32 = 1;
+const LOOPBACK_INDEX: u32 = 1;
 
 /// Makes `rule`, which matches a loopback address, drop the packets that did not arrive on `lo`.
 ///
@@ -227,7 +229,7 @@ const LO: u32 = 1;
 /// Several chains have such a rule. A single filter chain in the prerouting hook would be simpler, but would cost each
 /// forwarded packet 2 % more CPU time. A NAT chain, in contrast, sees only a connection's first packet.
 fn drop_forged(rule: Rule) -> Rule {
-    rule.differs(Selector::IIF, LO.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
+    rule.differs(Selector::IIF, LOOPBACK_INDEX.to_ne_bytes()).verdict(Verdict::Drop).comment(FORGED_LOOPBACK)
 }
 
 /// Drops packets to the host with forged loopback addresses.
@@ -244,7 +246,7 @@ fn input_rules() -> Vec<Rule> {
 /// for `-p 8080:80`, the container's address and port 80.
 ///
 /// The rules reuse the two sets for masquerading, so they miss a port that is published with `"snat": false`.
-pub(crate) fn published_ports(family: Family) -> [Rule; 2] {
+pub(crate) fn match_published_ports(family: Family) -> [Rule; 2] {
     let rule = |set| Rule::default().family(family).lookup(&key_fields(Selector::OIFNAME, family), set);
     [rule(&maps(family).hairpins), rule(&maps(family).masqueraded)]
 }

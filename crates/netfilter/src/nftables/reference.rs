@@ -9,20 +9,20 @@ use crate::wire::{ListedRule, Nft, Reply, Request, Step, Table, TableFamily};
 
 /// The table of the reference `bridge` with `ipMasqBackend: nftables`. Each address has a rule whose comment identifies
 /// the attachment.
-const MASQUERADE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };
+const MASQUERADE_TABLE: Table = Table { family: TableFamily::Inet, name: "cni_plugins_masquerade" };
 const MASQUERADE_CHAIN: &str = "masq_checks";
 /// The table of the reference `bridge` with `macspoofchk`.
-const SPOOF_CHECK: Table = Table { family: TableFamily::Bridge, name: "nat" };
+const SPOOF_CHECK_TABLE: Table = Table { family: TableFamily::Bridge, name: "nat" };
 /// The tables of the reference `portmap` with `backend: nftables`.
-const PORTS: [Table; 2] = [
+const PORT_TABLES: [Table; 2] = [
     Table { family: TableFamily::Ipv4, name: "cni_hostport" },
     Table { family: TableFamily::Ipv6, name: "cni_hostport" },
 ];
-/// The chains of [`PORTS`] in which the comment of a rule is the container id.
+/// The chains of [`PORT_TABLES`] in which the comment of a rule is the container id.
 const PORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", "masquerading"];
 
 /// Returns the transaction steps that delete each rule of `chain` for whose comment `select` returns true.
-fn delete_rules(
+fn plan_rule_deletions(
     nft: &mut Nft,
     table: Table,
     chain: &str,
@@ -38,18 +38,21 @@ fn delete_rules(
 /// concurrently, the commit fails, and the runtime repeats DEL.
 fn commit(nft: &mut Nft, steps: &[Step]) -> Result<(), KernelError> {
     // Use several transactions, so that each fits into the socket's buffer.
-    steps.chunks(256).try_for_each(|chunk| nft.commit(chunk))
+    const DELETIONS_PER_TRANSACTION: usize = 256;
+    steps.chunks(DELETIONS_PER_TRANSACTION).try_for_each(|chunk| nft.commit(chunk))
 }
 
 /// Returns the steps that delete an attachment's masquerading.
-fn masquerading(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
+fn plan_masquerade_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
     // The tag is the attachment's hash, which the reference plugin writes into each rule's comment.
     let tag = owner.tag();
-    delete_rules(nft, MASQUERADE, MASQUERADE_CHAIN, |comment| OwnerTag::read(comment).as_ref() == Some(&tag))
+    plan_rule_deletions(nft, MASQUERADE_TABLE, MASQUERADE_CHAIN, |comment| {
+        OwnerTag::read(comment).as_ref() == Some(&tag)
+    })
 }
 
 pub(crate) fn has_masquerading(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
-    masquerading(nft, owner).map(|steps| !steps.is_empty())
+    plan_masquerade_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
 /// Deletes an attachment's masquerading and `macspoofchk` rules.
@@ -58,15 +61,18 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
     // The reference plugin has two `macspoofchk` chains per attachment. The first jumps to the second, so it must be
     // deleted first.
     let chains = [format!("cni-br-iface-{id}"), format!("cni-br-iface-{id}-mac")];
-    let [first, second] = chains.each_ref().map(|chain| Request::Chain(SPOOF_CHECK, chain));
-    let exist: Vec<bool> =
-        nft.ask(&[Request::Table(MASQUERADE), first, second])?.replies.iter().map(Reply::exists).collect();
+    let [first, second] = chains.each_ref().map(|chain| Request::Chain(SPOOF_CHECK_TABLE, chain));
+    let replies = nft.ask(&[Request::Table(MASQUERADE_TABLE), first, second])?.replies;
+    let has_masquerade_table = replies[0].exists();
+    let chain_replies = &replies[1..];
 
-    let mut steps = if exist[0] { masquerading(nft, owner)? } else { Vec::new() };
-    if exist[1] || exist[2] {
-        steps.extend(delete_rules(nft, SPOOF_CHECK, "PREROUTING", |comment| comment == format!("macspoofchk-{id}"))?);
-        let existing = chains.into_iter().zip(&exist[1..]).filter(|(_, exists)| **exists);
-        steps.extend(existing.map(|(chain, _)| Step::DeleteChain(SPOOF_CHECK, chain)));
+    let mut steps = if has_masquerade_table { plan_masquerade_deletion(nft, owner)? } else { Vec::new() };
+    if chain_replies.iter().any(Reply::exists) {
+        steps.extend(plan_rule_deletions(nft, SPOOF_CHECK_TABLE, "PREROUTING", |comment| {
+            comment == format!("macspoofchk-{id}")
+        })?);
+        let existing = chains.into_iter().zip(chain_replies).filter(|(_, reply)| reply.exists());
+        steps.extend(existing.map(|(chain, _)| Step::DeleteChain(SPOOF_CHECK_TABLE, chain)));
     }
     commit(nft, &steps)
 }
@@ -76,30 +82,31 @@ pub(crate) fn delete(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
 pub(crate) fn remove_invalid(nft: &mut Nft, network: &str, valid: &HashSet<OwnerTag>) -> Result<(), KernelError> {
     let network = OwnerTag::network_hash(network);
     let is_invalid = |tag: OwnerTag| tag.network == network && !valid.contains(&tag);
-    let steps =
-        delete_rules(nft, MASQUERADE, MASQUERADE_CHAIN, |comment| OwnerTag::read(comment).is_some_and(is_invalid))?;
+    let steps = plan_rule_deletions(nft, MASQUERADE_TABLE, MASQUERADE_CHAIN, |comment| {
+        OwnerTag::read(comment).is_some_and(is_invalid)
+    })?;
     commit(nft, &steps)
 }
 
 /// Returns the steps that delete the reference `portmap`'s rules for a container. These rules do not name a network, so
 /// the container loses its ports in all networks, as it does with the reference plugin's DEL.
-fn ports(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
-    let replies = nft.ask(&PORTS.map(Request::Table))?.replies;
+fn plan_port_deletion(nft: &mut Nft, owner: &Owner) -> Result<Vec<Step>, KernelError> {
+    let replies = nft.ask(&PORT_TABLES.map(Request::Table))?.replies;
     let mut steps = Vec::new();
-    for (table, _) in PORTS.into_iter().zip(replies).filter(|(_, reply)| reply.exists()) {
+    for (table, _) in PORT_TABLES.into_iter().zip(replies).filter(|(_, reply)| reply.exists()) {
         for chain in PORT_CHAINS {
-            steps.extend(delete_rules(nft, table, chain, |comment| comment == owner.container)?);
+            steps.extend(plan_rule_deletions(nft, table, chain, |comment| comment == owner.container)?);
         }
     }
     Ok(steps)
 }
 
 pub(crate) fn has_ports(nft: &mut Nft, owner: &Owner) -> Result<bool, KernelError> {
-    ports(nft, owner).map(|steps| !steps.is_empty())
+    plan_port_deletion(nft, owner).map(|steps| !steps.is_empty())
 }
 
 /// Deletes the published ports of a container.
 pub(crate) fn delete_ports(nft: &mut Nft, owner: &Owner) -> Result<(), KernelError> {
-    let steps = ports(nft, owner)?;
+    let steps = plan_port_deletion(nft, owner)?;
     commit(nft, &steps)
 }

@@ -2,7 +2,7 @@
 //! in cnm's tables.
 //!
 //! A new firewall feature gets a module that describes its objects, and entries in [`BASES`], [`KINDS`] and
-//! [`Required::of`].
+//! [`RequiredObjects::for_intents`].
 //!
 //! A `Base` holds a feature's sets and base chains, which exist once per host. A `SharedChain` holds the rules for one
 //! bridge or subnet. An `Owner` is the attachment for which the plugin runs.
@@ -56,12 +56,12 @@ pub(super) static KINDS: [&ChainKind; 19] = [
     &records::ACCEPT,
     &records::ACCEPT_ALL,
     &records::ACCEPT_BESIDE_IPTABLES,
-    gateway_mode::KINDS[0],
-    gateway_mode::KINDS[1],
-    gateway_mode::KINDS[2],
-    gateway_mode::KINDS[3],
-    gateway_mode::KINDS[4],
-    gateway_mode::KINDS[5],
+    &gateway_mode::NAT4,
+    &gateway_mode::NAT6,
+    &gateway_mode::ROUTED4,
+    &gateway_mode::ROUTED6,
+    &gateway_mode::TRUSTED4,
+    &gateway_mode::TRUSTED6,
     &ingress::ADDRESSES,
 ];
 
@@ -79,7 +79,7 @@ pub(super) fn endpoint_elements(owner: &Owner, intents: &[Intent]) -> Vec<Elemen
 
 /// The chains, sets and elements that must exist in cnm's tables to fulfil a plugin's requests.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Required {
+pub(crate) struct RequiredObjects {
     pub(crate) bases: Vec<&'static Base>,
     pub(crate) chains: Vec<SharedChain>,
     /// The set elements to create:
@@ -88,15 +88,15 @@ pub(crate) struct Required {
     pub(crate) elements: Vec<Element>,
 }
 
-impl Required {
+impl RequiredObjects {
     /// Returns the objects that an attachment (`owner`) needs for a plugin's requests (`intents`). Omits published
     /// ports and VXLAN senders, which have their own modules.
-    pub(crate) fn of(owner: &Owner, intents: &[Intent]) -> Self {
+    pub(crate) fn for_intents(owner: &Owner, intents: &[Intent]) -> Self {
         let mut required = Self::default();
         for intent in intents {
             match intent {
                 Intent::Masquerade { device, address, outbound, backend: Backend::Nftables } => {
-                    required.share(owner, masquerade::chain(device, *address, *outbound));
+                    required.add_network_chain(owner, masquerade::chain(device, *address, *outbound));
                 }
                 Intent::Isolate { device, internal, isolated } => {
                     let kind = match (internal, isolated) {
@@ -105,10 +105,10 @@ impl Required {
                         (false, true) => &isolation::WITHOUT_ICC,
                         (true, true) => &isolation::INTERNAL_WITHOUT_ICC,
                     };
-                    required.share(owner, SharedChain::of_device(kind, device));
+                    required.add_network_chain(owner, SharedChain::of_device(kind, device));
                 }
                 Intent::SeparateOverlays { device } => {
-                    required.share(owner, SharedChain::of_device(&overlay::OVERLAY, device))
+                    required.add_network_chain(owner, SharedChain::of_device(&overlay::OVERLAY, device))
                 }
                 Intent::Inbound { device, address, mode, trusted } => {
                     required.add_inbound(owner, device, *address, *mode, trusted);
@@ -117,12 +117,12 @@ impl Required {
                     // The routing mesh gives each container on another host a stand-in address from the range
                     // `addresses`. Like a subnet, this range needs accept rules in other programs' firewalls.
                     let addresses = ingress_addresses(*family);
-                    required.share(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
-                    required.share(owner, ingress::addresses_chain(device, *family));
+                    required.add_network_chain(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));
+                    required.add_network_chain(owner, ingress::addresses_chain(device, *family));
                     required.add_base(&ingress::hosts::BASE);
                 }
                 Intent::Forward(forwarding) => required.add_forwarding(owner, forwarding),
-                Intent::AcceptRouted(subnet) => required.share(owner, records::routed_chain(*subnet)),
+                Intent::AcceptRouted(subnet) => required.add_network_chain(owner, records::routed_chain(*subnet)),
                 Intent::DropRouterAdvertisements => required.add_base(&router_advertisements::BASE),
                 Intent::SpoofCheck { .. } => {
                     required.add_base(&spoof_check::BASE);
@@ -146,7 +146,7 @@ impl Required {
     /// Removes the records of accept rules from `self`, with their elements in the map `chain_users`.
     pub(crate) fn remove_accepts(&mut self) {
         for record in self.chains.extract_if(.., |chain| records::accept_of(chain).is_some()) {
-            self.elements.retain(|user_element| user_element.target() != Some(&record.name()));
+            self.elements.retain(|owner_element| owner_element.target() != Some(&record.name()));
         }
     }
 
@@ -186,21 +186,22 @@ impl Required {
         let mut required = Self::default();
         for intent in intents {
             if let Intent::Masquerade { device, address, backend: Backend::Iptables, .. } = intent {
-                required.share(owner, SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address));
+                required
+                    .add_network_chain(owner, SharedChain::of_subnet(&masquerade::BESIDE_IPTABLES, device, *address));
             }
         }
         required
     }
 
-    /// Requires `chain`, and lists the endpoint's network as a user of the chain in the map `chain_users`.
-    fn share(&mut self, owner: &Owner, chain: SharedChain) {
+    /// Requires `chain`, and lists the endpoint's network as an owner of the chain in the map `chain_users`.
+    fn add_network_chain(&mut self, owner: &Owner, chain: SharedChain) {
         self.add_chain(chain.network_owner_element(&owner.network), chain);
     }
 
-    fn add_chain(&mut self, user_element: Element, chain: SharedChain) {
+    fn add_chain(&mut self, owner_element: Element, chain: SharedChain) {
         self.add_base(chain.kind.base);
-        if !self.elements.iter().any(|element| element.has_same_key(&user_element)) {
-            self.elements.push(user_element);
+        if !self.elements.iter().any(|element| element.has_same_key(&owner_element)) {
+            self.elements.push(owner_element);
             self.chains.push(chain);
         }
     }
@@ -212,7 +213,7 @@ impl Required {
     fn add_inbound(&mut self, owner: &Owner, device: &str, address: IpNet, mode: Inbound, trusted: &[String]) {
         let only_host_ports = mode == Inbound::HostPorts && trusted.is_empty();
         let accept = if only_host_ports { &records::ACCEPT } else { &records::ACCEPT_ALL };
-        self.share(owner, SharedChain::of_subnet(accept, device, address));
+        self.add_network_chain(owner, SharedChain::of_subnet(accept, device, address));
 
         if !only_host_ports && mode != Inbound::Everything {
             // In the gateway mode `routed` or with `trustedInterfaces`, clients may connect directly to a container's
@@ -220,7 +221,7 @@ impl Required {
             self.add_base(&port_maps::BASE);
         }
         if let Some(chain) = gateway_mode::chain(device, mode, Family::of(address.addr()), trusted) {
-            self.share(owner, chain);
+            self.add_network_chain(owner, chain);
         }
     }
 
@@ -233,7 +234,7 @@ impl Required {
 
     fn add_forwarding(&mut self, owner: &Owner, forwarding: &Forwarding) {
         if forwarding.forwarding_backend != ForwardingBackend::Iptables {
-            self.add_forwarding_chains(owner, forwarding, records::chains(forwarding));
+            self.add_forwarding_chains(owner, forwarding, records::firewall_plugin_chains(forwarding));
         }
     }
 
@@ -246,12 +247,12 @@ impl Required {
     fn add_forwarding_chains(&mut self, owner: &Owner, forwarding: &Forwarding, chains: Vec<SharedChain>) {
         self.add_base(&forward_filter::MINIMAL_BASE);
         for chain in chains {
-            let user_element = if forwarding.shared {
+            let owner_element = if forwarding.shared {
                 chain.network_owner_element(&owner.network)
             } else {
                 chain.endpoint_owner_element(owner)
             };
-            self.add_chain(user_element, chain);
+            self.add_chain(owner_element, chain);
         }
         if !forwarding.shared {
             self.elements.push(records::owner_element(owner));

@@ -1,6 +1,6 @@
 //! Creates, compares and deletes the chains and set elements in cnm's nftables tables.
 //!
-//! - `Required` lists the objects that a plugin needs.
+//! - `RequiredObjects` lists the objects that a plugin needs.
 //! - A *base* is the fixed sets and chains of one feature, such as masquerading.
 //! - A *shared chain* has the rules for one interface or subnet.
 //! - A chain's *owners* are the networks and endpoints that need it. The map `CHAIN_OWNERS` (`chain_users` in the
@@ -23,11 +23,11 @@ use crate::nftables::conflict::{chain_conflict, find_overlap, owner_conflict};
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, INET, SharedChain};
 use crate::nftables::features::spoof_check::port_element;
 use crate::nftables::owners;
-use crate::nftables::required::{ENDPOINT_SETS, KINDS, Required, endpoint_elements};
+use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
 use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Rule, Set, Step, Table, View};
 
 /// Selects set elements by their owner: the network or endpoint whose hashes (`OwnerTag`) begin the element's comment.
-pub(crate) type Select<'a> = &'a dyn Fn(&OwnerTag) -> bool;
+pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
 
 /// Which of the required chains and set elements exist in the kernel. `generation` is the value of nf_tables'
 /// transaction counter when they were read.
@@ -45,11 +45,15 @@ struct ChainSnapshot {
     wanted: Chain,
     /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
     /// exist.
-    uses: Option<u32>,
+    use_count: Option<u32>,
 }
 
 /// Looks up the required objects in the kernel. The caller's `requests` are sent in the same netlink batch.
-pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_>]) -> Result<Snapshot, KernelError> {
+pub(super) fn look_up(
+    nft: &mut Nft,
+    required: &RequiredObjects,
+    requests: &[Request<'_>],
+) -> Result<Snapshot, KernelError> {
     let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
     let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
     let mut elements: Vec<Element> = required.chains.iter().flat_map(SharedChain::elements).collect();
@@ -62,12 +66,13 @@ pub(super) fn look_up(nft: &mut Nft, required: &Required, requests: &[Request<'_
     let View { generation, replies } = nft.ask(&all_requests)?;
 
     let mut replies = replies.into_iter();
-    let mut see = |wanted| {
+    let mut take_snapshot = |wanted| {
         let state = replies.next().and_then(|reply| reply.chain());
-        ChainSnapshot { wanted, uses: state.map(|state| state.uses) }
+        ChainSnapshot { wanted, use_count: state.map(|state| state.use_count) }
     };
-    let bases = bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut see).collect())).collect();
-    let chains = chains.into_iter().map(see).collect();
+    let bases =
+        bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut take_snapshot).collect())).collect();
+    let chains = chains.into_iter().map(take_snapshot).collect();
     let elements = elements.into_iter().map(|wanted| (wanted, replies.next().and_then(Reply::element))).collect();
     Ok(Snapshot { generation, bases, chains, elements, replies: replies.collect() })
 }
@@ -83,14 +88,14 @@ impl Snapshot {
         for (base, chains) in &self.bases {
             let mut missing = Vec::new();
             for chain in chains {
-                missing.extend(self.complete(nft, chain)?);
+                missing.extend(self.plan_chain(nft, chain)?);
             }
             if !missing.is_empty() {
                 steps.extend(base.create_objects().chain(missing));
             }
         }
         for chain in &self.chains {
-            steps.extend(self.complete(nft, chain)?);
+            steps.extend(self.plan_chain(nft, chain)?);
         }
         Ok(steps)
     }
@@ -100,9 +105,11 @@ impl Snapshot {
     /// To save time, ADD estimates the number of rules instead of listing them. The kernel's use count of a chain is
     /// its rules plus the jumps to it, so ADD subtracts the jumps that it knows. Other networks' jumps make the
     /// estimate too high, and can hide a deleted rule. CHECK lists the rules.
-    fn complete(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
-        let ChainSnapshot { wanted, uses: Some(uses) } = chain else { return Ok(chain.wanted.create().collect()) };
-        if *uses as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
+    fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
+        let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
+            return Ok(chain.wanted.create().collect());
+        };
+        if *use_count as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
             return Ok(Vec::new());
         }
 
@@ -123,8 +130,8 @@ impl Snapshot {
     /// Returns a message for each chain that is missing or has too few rules.
     pub(super) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
         let mut differences = Vec::new();
-        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, uses } in self.all_chains() {
-            if uses.is_none() {
+        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, use_count } in self.all_chains() {
+            if use_count.is_none() {
                 differences.push(format!("chain {name} of {table} is missing"));
                 continue;
             }
@@ -152,13 +159,13 @@ pub(super) fn compare_rules(
     Ok(None)
 }
 
-/// A callback that adds changes to the transaction of `install`. It gets the kernel's replies to the `requests` that
-/// were passed to `install`.
+/// A callback that adds changes to the transaction of [`install_with`]. It gets the kernel's replies to that function's
+/// `requests`.
 pub(crate) type PlanMore<'a> = &'a mut dyn FnMut(&mut Nft, &[Reply]) -> Result<Vec<Step>, KernelError>;
 
 /// The state that [`install`] found before it made its changes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Installed {
+pub(crate) struct InstallFindings {
     /// Whether a shared chain was missing.
     pub(crate) has_new_chains: bool,
     /// Whether a network or endpoint was newly registered in `CHAIN_OWNERS` as an owner of a shared chain.
@@ -169,36 +176,42 @@ pub(crate) struct Installed {
 }
 
 /// Creates the chains, sets and elements of `required` that are missing, in one transaction.
+pub(crate) fn install(nft: &mut Nft, required: &RequiredObjects) -> Result<InstallFindings, KernelError> {
+    install_with(nft, required, &[], &mut |_, _| Ok(Vec::new()))
+}
+
+/// Creates the missing objects like [`install`], and adds the caller's changes to the same transaction.
 ///
-/// The caller can add its own changes to that transaction: `plan_more` gets the kernel's replies to the lookups in
-/// `requests`, and returns these changes.
-pub(crate) fn install(
+/// `plan_more` gets the kernel's replies to the lookups in `requests`, and returns these changes.
+pub(crate) fn install_with(
     nft: &mut Nft,
-    required: &Required,
+    required: &RequiredObjects,
     requests: &[Request<'_>],
     plan_more: PlanMore<'_>,
-) -> Result<Installed, KernelError> {
-    let mut installed = Installed::default();
+) -> Result<InstallFindings, KernelError> {
+    let mut installed = InstallFindings::default();
     nft.transact(|nft| {
         let snapshot = look_up(nft, required, requests)?;
-        let new = required.chains.iter().zip(&snapshot.chains).filter(|(_, snapshot)| snapshot.uses.is_none());
-        let mut new: Vec<SharedChain> = new.map(|(chain, _)| chain.clone()).collect();
-        installed.has_new_chains |= !new.is_empty();
+        let new_chains =
+            required.chains.iter().zip(&snapshot.chains).filter(|(_, snapshot)| snapshot.use_count.is_none());
+        let mut new_chains: Vec<SharedChain> = new_chains.map(|(chain, _)| chain.clone()).collect();
+        installed.has_new_chains |= !new_chains.is_empty();
         for (_, existing) in snapshot.elements.iter().filter(|(wanted, _)| wanted.set.name == CHAIN_OWNERS.name) {
             installed.has_new_owners |= existing.is_none();
             installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
         // After `nft -f` has loaded a saved ruleset, cnm's accept rules in other programs' firewalls may be missing.
-        // Treat all chains as new, so that `other_tables::correct` checks the accept rules of all required subnets.
+        // Treat all chains as new, so that `other_tables::plan_correction` checks the accept rules of all required
+        // subnets.
         if installed.had_loaded_owners {
-            new.clone_from(&required.chains);
+            new_chains.clone_from(&required.chains);
         }
 
         let mut steps = snapshot.create_chains(nft)?;
         for (wanted, existing) in snapshot.elements {
             steps.extend(plan_element(nft, wanted, existing, &steps)?);
         }
-        steps.extend(other_tables::correct(nft, &records::accepts(&new))?);
+        steps.extend(other_tables::plan_correction(nft, &records::accepts(&new_chains))?);
         steps.extend(plan_more(nft, &snapshot.replies)?);
         Ok((Some(snapshot.generation), steps))
     })?;
@@ -211,7 +224,7 @@ pub(crate) fn install(
 /// describes the rules that the current configuration needs.
 pub(crate) fn find_conflicts(
     nft: &mut Nft,
-    required: &Required,
+    required: &RequiredObjects,
     owner: &Owner,
     intents: &[Intent],
 ) -> Result<Vec<RuleConflict>, KernelError> {
@@ -252,7 +265,7 @@ fn plan_element(
     steps: &[Step],
 ) -> Result<Vec<Step>, KernelError> {
     let is_plain_range = wanted.end.is_some() && wanted.verdict.is_none();
-    if is_plain_range && !existing.as_ref().is_some_and(|existing| is_same(existing, &wanted)) {
+    if is_plain_range && !existing.as_ref().is_some_and(|existing| has_same_range_and_verdict(existing, &wanted)) {
         // COMPAT(0.2.0): that release's DEL leaves its subnet in the sets `ipmasq_subnets4` and `ipmasq_subnets6`. The
         // kernel refuses overlapping subnets in a set, so delete those that overlap the new subnet.
         let overlapping = nft.elements(&[wanted.set])?.into_iter().filter(|other| wanted.overlaps(other));
@@ -268,7 +281,7 @@ fn plan_element(
         Some(existing) if OwnerTag::read(&existing.comment) != OwnerTag::read(&wanted.comment) => {
             Err(owner_conflict(&wanted, &existing))
         }
-        // Keep the element if it is correct and was not restored by `nft -f` (`is_loaded`).
+        // Keep the element if it is correct and was not restored by `nft -f`.
         // COMPAT(0.1.0-beta): compare the comments, too. After an upgrade from that release, a flag in the comment says
         // that the network lacks some rules. ADD creates these rules, and must remove the flag.
         Some(existing)
@@ -286,12 +299,12 @@ fn plan_element(
 
 /// Whether two set elements have the same range and verdict. A successful lookup does not prove that: the kernel
 /// returns any range that contains the requested key.
-fn is_same(one: &Element, other: &Element) -> bool {
+fn has_same_range_and_verdict(one: &Element, other: &Element) -> bool {
     (&one.key, &one.end, &one.verdict) == (&other.key, &other.end, &other.verdict)
 }
 
 /// Returns a message for each required object that is missing or different.
-pub(crate) fn compare(nft: &mut Nft, required: &Required) -> Result<Vec<String>, KernelError> {
+pub(crate) fn compare(nft: &mut Nft, required: &RequiredObjects) -> Result<Vec<String>, KernelError> {
     let snapshot = look_up(nft, required, &[])?;
     let mut differences = snapshot.compare_chains(nft)?;
     differences
@@ -321,7 +334,7 @@ fn compare_element(wanted: &Element, existing: Option<&Element>) -> Option<Strin
 /// looked up by key, without a dump of the sets.
 pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
     let tag = owner.tag();
-    let is_own = |other: &OwnerTag| *other == tag;
+    let is_endpoint_tag = |other: &OwnerTag| *other == tag;
     if let Some(intents) = known {
         // Try to find the elements by key. This misses an element if ADD has used another MAC address, for example. So
         // also look up `port`, whose key is only the veth's name. If the look-ups find only some of the elements,
@@ -335,10 +348,10 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
             return Ok(());
         }
         if !elements.is_empty() && replies.iter().all(Reply::exists) {
-            return delete_existing(nft, &elements, &is_own);
+            return delete_existing(nft, &elements, &is_endpoint_tag);
         }
     }
-    delete_elements(nft, &ENDPOINT_SETS, &is_own)
+    delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
 /// Plans to delete the accept rules of the given subnets in iptables.
@@ -376,25 +389,32 @@ fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Res
 }
 
 /// Deletes the selected elements of the given sets.
-pub(crate) fn delete_elements(nft: &mut Nft, sets: &[&'static Set], select: Select<'_>) -> Result<(), KernelError> {
+pub(crate) fn delete_elements(
+    nft: &mut Nft,
+    sets: &[&'static Set],
+    select: OwnerFilter<'_>,
+) -> Result<(), KernelError> {
     let mut elements = nft.elements(sets)?;
-    elements.retain(|element| is_of(element, select));
+    elements.retain(|element| has_selected_owner(element, select));
     delete_existing(nft, &elements, select)
 }
 
 /// Whether `select` accepts the network or endpoint that the set element's comment names.
-pub(crate) fn is_of(element: &Element, select: Select<'_>) -> bool {
+pub(crate) fn has_selected_owner(element: &Element, select: OwnerFilter<'_>) -> bool {
     OwnerTag::read(&element.comment).is_some_and(|tag| select(&tag))
 }
 
 /// Deletes the given elements, if they still exist and `select` accepts the network or endpoint in their comment.
-fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> Result<(), KernelError> {
+fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>) -> Result<(), KernelError> {
     for chunk in elements.chunks(MAX_STEPS) {
         let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
         nft.transact(|nft| {
             let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
             // Send no generation id: the deletion stays correct even if other parts of the ruleset change meanwhile.
-            Ok((None, existing.filter(|element| is_of(element, select)).map(Step::DeleteElement).collect()))
+            Ok((
+                None,
+                existing.filter(|element| has_selected_owner(element, select)).map(Step::DeleteElement).collect(),
+            ))
         })?;
     }
     Ok(())
@@ -404,10 +424,10 @@ fn delete_existing(nft: &mut Nft, elements: &[Element], select: Select<'_>) -> R
 /// owner.
 pub(crate) fn delete_owners(
     nft: &mut Nft,
-    select: Select<'_>,
+    select: OwnerFilter<'_>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<(), KernelError> {
-    delete_owner_elements(nft, &|chain_owner| is_of(chain_owner, select), delete_accepts)
+    delete_owner_elements(nft, &|chain_owner| has_selected_owner(chain_owner, select), delete_accepts)
 }
 
 /// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only the `OwnerTag` in its
@@ -458,19 +478,21 @@ fn plan_deletion(
     chains.truncate(MAX_STEPS);
     // Derive from the chains which accept rules cnm has added to other programs' firewalls.
     let accepts = records::accepts(&chains);
-    let snapshot = look_up(nft, &Required { chains, ..Required::default() }, &[])?;
+    let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
 
     let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
     for (wanted, existing) in snapshot.elements {
-        if existing.is_some_and(|one| is_same(&one, &wanted)) && !steps.contains(&Step::DeleteElement(wanted.clone())) {
+        if existing.is_some_and(|existing| has_same_range_and_verdict(&existing, &wanted))
+            && !steps.contains(&Step::DeleteElement(wanted.clone()))
+        {
             steps.push(Step::DeleteElement(wanted));
         }
     }
-    let existing_chains = snapshot.chains.into_iter().filter(|chain| chain.uses.is_some());
+    let existing_chains = snapshot.chains.into_iter().filter(|chain| chain.use_count.is_some());
     steps.extend(existing_chains.map(|chain| Step::DeleteChain(INET, chain.wanted.name)));
 
     if !accepts.is_empty() {
-        steps.extend(other_tables::delete(nft, &accepts)?);
+        steps.extend(other_tables::plan_deletion(nft, &accepts)?);
         steps.extend(delete_accepts(nft, &accepts)?);
     }
     Ok(steps)

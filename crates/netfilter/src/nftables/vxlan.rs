@@ -24,15 +24,15 @@ const UDP: u8 = 17;
 pub(super) static OVERLAYS: Set = set("vxlan_overlays", &[DataType::Port, DataType::Mark]);
 
 /// The chain that dispatches VXLAN packets by UDP port and VNI to per-overlay chains, such as `vxlan-4789-42`.
-pub(super) const JUMPS: &str = "vxlan-overlays";
+pub(super) const DISPATCH_CHAIN: &str = "vxlan-overlays";
 
 pub(super) static BASE: Base = Base {
     table: INET,
     sets: &[&OVERLAYS],
     // This chain is created empty. `Overlay::create` adds its rules.
-    open_chains: &[JUMPS],
+    empty_chains: &[DISPATCH_CHAIN],
     chains: || {
-        let rule = Rule::default().l4proto(UDP).verdict(Verdict::Jump(JUMPS.into()));
+        let rule = Rule::default().l4proto(UDP).verdict(Verdict::Jump(DISPATCH_CHAIN.into()));
         vec![Chain::with_hook("vxlan-prerouting", Hook::RAW, vec![rule.comment("VXLAN packets to this host")])]
     },
 };
@@ -133,8 +133,8 @@ impl Overlay {
         let mut steps: Vec<Step> = Senders::of(self).sets().map(Step::AddSet).into();
         steps.extend([Step::EnsureChain(INET, chain.name.clone()), Step::FlushChain(INET, chain.name.clone())]);
         steps.extend(chain.add_rules());
-        if !nft.rules(INET, JUMPS)?.iter().any(|rule| rule.target() == Some(&chain.name)) {
-            steps.push(Step::AddRule(INET, JUMPS.into(), self.jump()));
+        if !nft.rules(INET, DISPATCH_CHAIN)?.iter().any(|rule| rule.target() == Some(&chain.name)) {
+            steps.push(Step::AddRule(INET, DISPATCH_CHAIN.into(), self.jump()));
         }
         Ok(steps)
     }
@@ -146,13 +146,13 @@ impl Overlay {
     }
 
     /// Parses the UDP port and VNI from the key of an element of the set [`OVERLAYS`].
-    pub(super) fn of(registration: &Element) -> Option<Self> {
+    pub(super) fn from_registration(registration: &Element) -> Option<Self> {
         // nftables pads the port's two bytes to four.
-        let [a, b, _, _, vni @ ..] = &registration.key[..] else { return None };
-        Some(Self { port: u16::from_be_bytes([*a, *b]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
+        let [port_high, port_low, _, _, vni @ ..] = &registration.key[..] else { return None };
+        Some(Self { port: u16::from_be_bytes([*port_high, *port_low]), vni: u32::from_ne_bytes(vni.try_into().ok()?) })
     }
 
-    pub(super) fn hosts(self, hosts: &[IpAddr]) -> Vec<Element> {
+    pub(super) fn host_elements(self, hosts: &[IpAddr]) -> Vec<Element> {
         let Senders { hosts4, hosts6, .. } = Senders::of(self);
         let element =
             |host: &IpAddr| Element::new(if host.is_ipv6() { hosts6 } else { hosts4 }, Key::default().address(*host));
@@ -172,7 +172,7 @@ impl Overlay {
 ///
 /// The overlay's element in the set [`OVERLAYS`] has a hash of this label in its comment. From that hash, later calls
 /// learn whether `overlay-agent` manages the overlay.
-pub(super) const fn mark_of(control_plane: ControlPlane) -> &'static str {
+pub(super) const fn control_plane_label(control_plane: ControlPlane) -> &'static str {
     match control_plane {
         ControlPlane::OverlayAgent => "overlay-agent",
         ControlPlane::Evpn => "other",

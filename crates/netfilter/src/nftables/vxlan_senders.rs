@@ -14,10 +14,10 @@ use std::net::IpAddr;
 use model::{ControlPlane, Intent, KernelError, OwnerTag, VxlanSenders};
 
 use crate::nftables::definition::{Chain, INET};
-use crate::nftables::required::Required;
-use crate::nftables::ruleset::{self, is_of, look_up};
+use crate::nftables::required::RequiredObjects;
+use crate::nftables::ruleset::{self, has_selected_owner, look_up};
 use crate::nftables::upgrade;
-use crate::nftables::vxlan::{BASE, JUMPS, OVERLAYS, Overlay, Senders, mark_of};
+use crate::nftables::vxlan::{BASE, DISPATCH_CHAIN, OVERLAYS, Overlay, Senders, control_plane_label};
 use crate::wire::{Element, Key, MAX_STEPS, Nft, Reply, Request, Step, View};
 
 /// The nftables set elements that are needed to accept an overlay's VXLAN packets only from its allowed senders.
@@ -44,7 +44,7 @@ impl RequiredOverlay {
                 {
                     senders.push(interface(underlays6, device));
                 }
-                senders.extend(overlay.hosts(hosts));
+                senders.extend(overlay.host_elements(hosts));
                 senders
             }
             VxlanSenders::Dynamic { control_plane, devices: names } => {
@@ -83,14 +83,14 @@ impl RequiredOverlay {
         let existing = snapshot.elements.pop().and_then(|(_, existing)| existing);
         // Detect missing rules without listing them. The kernel's use count of a chain is the number of its rules plus
         // the jumps to it, and this chain should have one jump.
-        let uses = snapshot.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.uses as usize);
-        let is_whole = uses > chain.rules.len();
+        let use_count = snapshot.replies.first().and_then(Reply::chain).map_or(0, |chain| chain.use_count as usize);
+        let has_all_rules = use_count > chain.rules.len();
 
         match &existing {
             // The overlay still uses the chain that cnm 0.1.0-beta shares among all overlays. Change nothing until
             // `upgrade::overlays` has given the overlay its own chain.
-            None if upgrade::overlays::has(nft, network)? => return Ok((snapshot.generation, Vec::new())),
-            Some(existing) if existing.comment == registration.comment && is_whole => {
+            None if upgrade::overlays::uses_old_rules(nft, network)? => return Ok((snapshot.generation, Vec::new())),
+            Some(existing) if existing.comment == registration.comment && has_all_rules => {
                 return Ok((snapshot.generation, steps));
             }
             // The element's comment also identifies its network: another network has this UDP port and VNI.
@@ -100,7 +100,7 @@ impl RequiredOverlay {
             Some(_) | None => {}
         }
 
-        if !is_whole {
+        if !has_all_rules {
             steps.extend(overlay.create(nft)?);
         }
         steps.extend(replace_senders(&nft.elements(&Senders::of(*overlay).sets())?, senders));
@@ -109,8 +109,8 @@ impl RequiredOverlay {
         Ok((snapshot.generation, steps))
     }
 
-    fn required(&self) -> Required {
-        Required { bases: vec![&BASE], elements: vec![self.registration.clone()], ..Required::default() }
+    fn required(&self) -> RequiredObjects {
+        RequiredObjects { bases: vec![&BASE], elements: vec![self.registration.clone()], ..RequiredObjects::default() }
     }
 }
 
@@ -119,15 +119,15 @@ impl RequiredOverlay {
 /// ADD does not know such an overlay's hosts. So the comment has a hash of the control plane's name instead of the
 /// usual hash of the hosts.
 fn dynamic_comment(network: &str, control_plane: ControlPlane) -> String {
-    OwnerTag::shared_comment_with_hash(network, mark_of(control_plane))
+    OwnerTag::shared_comment_with_hash(network, control_plane_label(control_plane))
 }
 
 /// Returns the VNIs of the overlays whose control plane is not `overlay-agent`, such as EVPN.
 pub(crate) fn of_other_control_planes(nft: &mut Nft) -> Result<Vec<u32>, KernelError> {
-    let other = OwnerTag::short_hash(mark_of(ControlPlane::Evpn));
+    let evpn_hash = OwnerTag::short_hash(control_plane_label(ControlPlane::Evpn));
     let overlays = nft.elements(&[&OVERLAYS])?;
-    let evpn_overlays = overlays.iter().filter(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&other));
-    Ok(evpn_overlays.filter_map(Overlay::of).map(|overlay| overlay.vni).collect())
+    let evpn_overlays = overlays.iter().filter(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&evpn_hash));
+    Ok(evpn_overlays.filter_map(Overlay::from_registration).map(|overlay| overlay.vni).collect())
 }
 
 /// Creates the missing rules for the overlays in `intents`, and deletes the hosts that have left these overlays.
@@ -160,13 +160,13 @@ pub(crate) fn needs_install(nft: &mut Nft, network: &str, intents: &[Intent]) ->
 
 /// Returns the steps that add missing senders, then delete stale senders.
 fn replace_senders(existing: &[Element], senders: &[Element]) -> Vec<Step> {
-    fn place(element: &Element) -> (&str, &[u8]) {
+    fn identity(element: &Element) -> (&str, &[u8]) {
         (element.set.name, &element.key)
     }
-    let existing_keys: HashSet<_> = existing.iter().map(place).collect();
-    let wanted_keys: HashSet<_> = senders.iter().map(place).collect();
-    let missing = senders.iter().filter(|sender| !existing_keys.contains(&place(sender)));
-    let stale = existing.iter().filter(|sender| !wanted_keys.contains(&place(sender)));
+    let existing_keys: HashSet<_> = existing.iter().map(identity).collect();
+    let wanted_keys: HashSet<_> = senders.iter().map(identity).collect();
+    let missing = senders.iter().filter(|sender| !existing_keys.contains(&identity(sender)));
+    let stale = existing.iter().filter(|sender| !wanted_keys.contains(&identity(sender)));
     missing.cloned().map(Step::AddElement).chain(stale.cloned().map(Step::DeleteElement)).collect()
 }
 
@@ -182,18 +182,19 @@ pub(crate) fn set_hosts(
     hosts: &[IpAddr],
 ) -> Result<(), KernelError> {
     let overlay = Overlay { port, vni };
-    let dynamic = [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|one| dynamic_comment(network, one));
+    let dynamic_comments =
+        [ControlPlane::OverlayAgent, ControlPlane::Evpn].map(|control_plane| dynamic_comment(network, control_plane));
     // Only the element's key is needed for the look-up, so its comment stays empty.
-    let place = overlay.registration(String::new());
+    let lookup_key = overlay.registration(String::new());
     let Senders { hosts4, hosts6, devices, .. } = Senders::of(overlay);
-    let senders = overlay.hosts(hosts);
+    let senders = overlay.host_elements(hosts);
 
     let mut is_complete = false;
     while !is_complete {
         nft.transact(|nft| {
-            let View { generation, replies } = nft.ask(&[Request::Element(&place)])?;
+            let View { generation, replies } = nft.ask(&[Request::Element(&lookup_key)])?;
             let existing = replies.into_iter().find_map(Reply::element);
-            let registration = existing.filter(|existing| dynamic.contains(&existing.comment));
+            let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
@@ -226,11 +227,11 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
         let Chain { table, name, rules, .. } = wanted.overlay.chain();
         differences.extend(ruleset::compare(nft, &required)?);
         differences.extend(ruleset::compare_rules(nft, table, &name, &rules)?);
-        differences.extend(ruleset::compare_rules(nft, table, JUMPS, &[wanted.overlay.jump()])?);
+        differences.extend(ruleset::compare_rules(nft, table, DISPATCH_CHAIN, &[wanted.overlay.jump()])?);
     }
     // cnm 0.1.0-beta filters all overlays in one shared chain. While this overlay still uses that chain, it needs no
     // rules of its own.
-    if !differences.is_empty() && upgrade::overlays::has(nft, network)? {
+    if !differences.is_empty() && upgrade::overlays::uses_old_rules(nft, network)? {
         differences.clear();
     }
     Ok(differences)
@@ -238,15 +239,18 @@ pub(crate) fn compare(nft: &mut Nft, network: &str, intents: &[Intent]) -> Resul
 
 /// Deletes the chains and sets that filter a network's VXLAN packets.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
-    let is_own = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
+    let is_network_tag = |tag: &OwnerTag| *tag == OwnerTag::shared(network);
     nft.transact(|nft| {
         let generation = nft.generation()?;
-        let registrations: Vec<Element> =
-            nft.elements(&[&OVERLAYS])?.into_iter().filter(|overlay| is_of(overlay, &is_own)).collect();
+        let registrations: Vec<Element> = nft
+            .elements(&[&OVERLAYS])?
+            .into_iter()
+            .filter(|overlay| has_selected_owner(overlay, &is_network_tag))
+            .collect();
         let mut steps = Vec::new();
-        for overlay in registrations.iter().filter_map(Overlay::of) {
+        for overlay in registrations.iter().filter_map(Overlay::from_registration) {
             let name = overlay.chain().name;
-            let jumps = nft.rules(INET, JUMPS)?.into_iter().filter(|rule| rule.target() == Some(&name));
+            let jumps = nft.rules(INET, DISPATCH_CHAIN)?.into_iter().filter(|rule| rule.target() == Some(&name));
             steps.extend(jumps.map(|rule| Step::DeleteRule(INET, rule.chain, rule.handle)));
             steps.push(Step::DeleteChain(INET, name));
             steps.extend(Senders::of(overlay).sets().map(|set| Step::DeleteSet(INET, set.name.into())));

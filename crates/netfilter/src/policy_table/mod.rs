@@ -33,9 +33,9 @@ use crate::wire::{Element, Nft, Reply, Request, Step, expressions};
 
 /// The name of the table.
 pub const NAME: &str = TABLE.name;
-/// The maximum number of netlink messages per transaction while `prepare` creates new sets and chains. The limit bounds
-/// the memory that a set with many pods needs.
-const STEPS_PER_PREPARATION: usize = 4096;
+/// The maximum number of netlink messages per transaction in `create_sets_and_chains`. The limit bounds the memory that
+/// a set with many pods needs.
+const MAX_CREATION_STEPS: usize = 4096;
 
 /// The table `inet cnm-policy`, in the network namespace of the thread that opened it.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub struct PolicyTable {
     fixed_chains: [Chain; 4],
     /// The sets and chains that this process has written. `None` if the table's content is unknown; the next
     /// [`PolicyTable::apply`] then rewrites the whole table.
-    written: Option<Written>,
+    written: Option<WrittenObjects>,
 }
 
 /// The nftables table, sets and chains that this process has created to enforce NetworkPolicies.
 #[derive(Debug, Default)]
-struct Written {
+struct WrittenObjects {
     /// The kernel's handle of the table. A table that was restored from a saved ruleset has another handle.
     table: Option<Reply>,
     sets: BTreeMap<Condition, ConditionSets>,
@@ -81,7 +81,7 @@ impl PolicyTable {
             }
             None => {
                 self.write_fixed_parts()?;
-                let mut written = Written { table: Some(self.look_up_table()?), ..Written::default() };
+                let mut written = WrittenObjects { table: Some(self.look_up_table()?), ..WrittenObjects::default() };
                 self.replace_filters(&mut written, ruleset, Vec::new())?;
                 written
             }
@@ -117,31 +117,36 @@ impl PolicyTable {
     /// caller's `steps` are committed in the same transaction as the switch.
     fn replace_filters(
         &mut self,
-        written: &mut Written,
+        written: &mut WrittenObjects,
         ruleset: &Ruleset,
         mut steps: Vec<Step>,
     ) -> Result<(), KernelError> {
-        let old_chains = numbered(self.nft.chains(Some(TABLE))?.iter().map(|chain| chain.name.clone()));
-        let old_sets = numbered(self.nft.sets(TABLE)?.into_iter().map(|(name, _)| name));
-        let mut taken = written.numbers();
-        taken.extend(old_chains.iter().chain(&old_sets).map(|(_, number)| *number));
-        self.prepare(written, ruleset, &taken)?;
+        let old_chains = parse_numbered_names(self.nft.chains(Some(TABLE))?.iter().map(|chain| chain.name.clone()));
+        let old_sets = parse_numbered_names(self.nft.sets(TABLE)?.into_iter().map(|(name, _)| name));
+        let mut taken_numbers = written.numbers();
+        taken_numbers.extend(old_chains.iter().chain(&old_sets).map(|(_, number)| *number));
+        self.create_sets_and_chains(written, ruleset, &taken_numbers)?;
 
         steps.extend(self.plan_links(written, ruleset)?);
         self.commit(&steps)?;
 
-        let used = written.numbers();
-        let unused = |(name, number)| (!used.contains(&number)).then_some(name);
+        let used_numbers = written.numbers();
+        let unused = |(name, number)| (!used_numbers.contains(&number)).then_some(name);
         let mut deletions = Vec::new();
         deletions.extend(old_chains.into_iter().filter_map(unused).map(|name| Step::DeleteChain(TABLE, name)));
         deletions.extend(old_sets.into_iter().filter_map(unused).map(|name| Step::DeleteSet(TABLE, name)));
         self.commit(&deletions)
     }
 
-    /// Creates the missing sets and chains of `ruleset`. Each name ends with a number that is not in `taken`.
+    /// Creates the missing sets and chains of `ruleset`. Each name ends with a number that is not in `taken_numbers`.
     /// Afterwards, `written` lists exactly the objects of `ruleset`.
-    fn prepare(&mut self, written: &mut Written, ruleset: &Ruleset, taken: &BTreeSet<u32>) -> Result<(), KernelError> {
-        let mut free_numbers = (1..).filter(|number| !taken.contains(number));
+    fn create_sets_and_chains(
+        &mut self,
+        written: &mut WrittenObjects,
+        ruleset: &Ruleset,
+        taken_numbers: &BTreeSet<u32>,
+    ) -> Result<(), KernelError> {
+        let mut free_numbers = (1..).filter(|number| !taken_numbers.contains(number));
         let mut conditions = sets::conditions(ruleset);
         // Keep the sets that are still needed. Only the conditions without sets remain in `conditions`.
         written.sets.retain(|condition, _| conditions.remove(condition));
@@ -150,7 +155,7 @@ impl PolicyTable {
         let mut steps = Vec::new();
         let mut push = |step| {
             steps.push(step);
-            if steps.len() < STEPS_PER_PREPARATION { Ok(()) } else { self.commit(&std::mem::take(&mut steps)) }
+            if steps.len() < MAX_CREATION_STEPS { Ok(()) } else { self.commit(&std::mem::take(&mut steps)) }
         };
         for (condition, number) in conditions.into_iter().zip(&mut free_numbers) {
             let sets = ConditionSets::new(condition, number);
@@ -168,7 +173,7 @@ impl PolicyTable {
 
     /// Returns the changes to `LINK_SETS`, the sets and verdict maps whose keys are the pods' interfaces (links). The
     /// maps send each pod's packets to the chain of its filter.
-    fn plan_links(&mut self, written: &Written, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
+    fn plan_links(&mut self, written: &WrittenObjects, ruleset: &Ruleset) -> Result<Vec<Step>, KernelError> {
         let key = |element: &Element| (element.set.name, element.key.clone());
         let mut missing = BTreeMap::new();
         for (filter, links) in &ruleset.filters {
@@ -215,7 +220,8 @@ impl PolicyTable {
             }
         }
         for (condition, sets) in &written.sets {
-            let mut existing = BTreeSet::from_iter(self.nft.elements(sets.all())?.into_iter().map(|one| one.key));
+            let mut existing =
+                BTreeSet::from_iter(self.nft.elements(sets.all())?.into_iter().map(|element| element.key));
             let has_all = sets.elements(condition, ruleset).all(|element| existing.remove(&element.key));
             if !has_all || !existing.is_empty() {
                 return Ok(());
@@ -244,14 +250,14 @@ impl PolicyTable {
     }
 }
 
-impl Written {
+impl WrittenObjects {
     fn numbers(&self) -> BTreeSet<u32> {
         self.sets.values().map(|sets| sets.number).chain(self.chains.values().copied()).collect()
     }
 }
 
 /// Returns the names that end with a number, like `ingress_7`, each with its number.
-fn numbered(names: impl Iterator<Item = String>) -> Vec<(String, u32)> {
+fn parse_numbered_names(names: impl Iterator<Item = String>) -> Vec<(String, u32)> {
     let with_number = |name: String| {
         let number = name.rsplit_once('_')?.1.parse().ok()?;
         Some((name, number))

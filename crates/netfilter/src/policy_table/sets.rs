@@ -70,7 +70,7 @@ impl ConditionSets {
         condition: &'a Condition,
         ruleset: &'a Ruleset,
     ) -> Box<dyn Iterator<Item = Element> + 'a> {
-        let range = |set, first: Key, last: Key| Element { end: Some(last.done()), ..Element::new(set, first) };
+        let range = |set, first: Key, last: Key| Element { end: Some(last.into_bytes()), ..Element::new(set, first) };
         match condition {
             Condition::Peers(_) | Condition::NamedPort(..) => {
                 Box::new(ruleset.members[condition].iter().map(move |member| self.element(*member)))

@@ -142,7 +142,7 @@ pub(super) fn parse(
     }
     let pattern = *pattern_by_id.get(&id)?;
     let handle = if is_policy { None } else { handle.map(u64::from_be_bytes) };
-    Some((pattern, Event::Rule(MatchedRule { table: Table::read(family, table), chain, handle, action })))
+    Some((pattern, Event::Rule(MatchedRule { table: Table::with_name(family, table), chain, handle, action })))
 }
 
 fn parse_action(attributes: Attributes<'_>) -> Option<Action> {

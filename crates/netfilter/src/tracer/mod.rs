@@ -172,8 +172,7 @@ impl Tracer {
         if self.egress_devices.iter().any(|known| known == device) {
             return Ok(());
         }
-        // `Table::read` only builds the table's identifier; it does not query the kernel.
-        let table = Table::read(TableFamily::Netdev, format!("{}-egress", self.table_name));
+        let table = Table::with_name(TableFamily::Netdev, format!("{}-egress", self.table_name));
         let mut steps = Vec::new();
         if self.egress_devices.is_empty() {
             steps.push(Step::AddOwnedTable(table));
@@ -232,7 +231,7 @@ impl Tracer {
     /// A matching packet goes to one of these chains. The kernel's trace event names that chain, and so shows which
     /// pattern has matched.
     fn plan_table(&self, family: TableFamily) -> (Table, Vec<Step>) {
-        let table = Table::read(family, self.table_name.clone());
+        let table = Table::with_name(family, self.table_name.clone());
         let mut steps = vec![Step::AddOwnedTable(table)];
         for index in 0..self.patterns.len() {
             steps.push(Step::AddChain(table, format!("pass-{index}"), None));

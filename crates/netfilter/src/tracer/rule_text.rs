@@ -43,7 +43,7 @@ impl MatchedRule {
     pub fn is_in_untouched_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
-            Some(chain) => chain.is_untouched(&mut nft, family),
+            Some(chain) => chain.is_table_excluded(&mut nft, family),
             None => Ok(false),
         }
     }

@@ -14,7 +14,7 @@ use model::{Family, KernelError};
 
 use crate::errors::Errors;
 use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
-use crate::foreign::iptables_inbound::Forward;
+use crate::foreign::iptables_inbound::IptablesForward;
 use crate::foreign::records::existing_accepts;
 use crate::foreign::{iptables_accept, other_tables};
 use crate::iptables::change::Change;
@@ -24,7 +24,7 @@ use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rul
 use crate::wire::Nft;
 
 /// The number of subnets or addresses per transaction. A transaction must fit into the socket's buffer.
-const SUBNETS: usize = 32;
+const SUBNETS_PER_TRANSACTION: usize = 32;
 
 /// Upgrades the accept rules that cnm versions before 0.3.0 have added to iptables and to other programs' nftables
 /// tables.
@@ -33,8 +33,8 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
     // First upgrade the rules for whole subnets: in other programs' nftables tables, and then in iptables.
-    for chunk in existing_accepts(nft)?.chunks(SUBNETS) {
-        errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::correct(nft, chunk)?))));
+    for chunk in existing_accepts(nft)?.chunks(SUBNETS_PER_TRANSACTION) {
+        errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, chunk)?))));
         errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
             upgrade_subnets(tables, program.family, chunk)
         }));
@@ -46,7 +46,7 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     while has_more {
         has_more = false;
         change_all(Some(nft), &programs, FILTER, |_, tables| {
-            upgrade_addresses(tables, SUBNETS).inspect(|changes| has_more |= !changes.is_empty())
+            upgrade_addresses(tables, SUBNETS_PER_TRANSACTION).inspect(|changes| has_more |= !changes.is_empty())
         })?;
     }
     Ok(())
@@ -65,7 +65,7 @@ fn upgrade_subnets(
         }
     }
     // The empty last argument requests no jumps to `CNI-FORWARD` or to the administrator's chain.
-    if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::correct(tables, &outdated, Vec::new()) }
+    if outdated.is_empty() { Ok(Vec::new()) } else { iptables_accept::plan_correction(tables, &outdated, Vec::new()) }
 }
 
 /// Plans to replace up to `count` [per-address accept rules](outdated_address_rules) from versions before 0.3.0. Skips
@@ -82,7 +82,8 @@ fn upgrade_addresses(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change
     let addresses: HashSet<IpNet> = outdated.iter().map(|(address, _)| *address).collect();
     let accepts = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
     // Plan the new rules for these addresses. All addresses have the same family, because `tables` has only one.
-    let mut changes = Forward::read(tables, accepts[0].family())?.correct(tables, &Vec::from_iter(&accepts))?.changes;
+    let mut changes =
+        IptablesForward::read(tables, accepts[0].family())?.plan_correction(tables, &Vec::from_iter(&accepts))?.changes;
     changes.extend(outdated.into_iter().map(|(_, rule)| Change::Delete(FILTER, rule)));
     Ok(changes)
 }

@@ -168,7 +168,7 @@ pub(crate) enum Expression {
     Counter,
     /// A match or target of iptables (`nft_compat`).
     Xtables {
-        target: bool,
+        is_target: bool,
         name: &'static str,
         revision: u32,
         data: Vec<u8>,
@@ -198,23 +198,26 @@ impl Expression {
             Self::Masquerade | Self::MasqueradeRandomly => "masq",
             Self::Snat { .. } | Self::Dnat { .. } | Self::DnatAddress { .. } => "nat",
             Self::Counter => "counter",
-            Self::Xtables { target: false, .. } => "match",
-            Self::Xtables { target: true, .. } => "target",
+            Self::Xtables { is_target: false, .. } => "match",
+            Self::Xtables { is_target: true, .. } => "target",
         }
     }
 
     pub(super) fn write(&self, data: &mut Batch) {
-        let mut numbers = |pairs: &[(u16, u32)]| pairs.iter().for_each(|(kind, number)| data.be32(*kind, *number));
+        let mut write_numbers =
+            |pairs: &[(u16, u32)]| pairs.iter().for_each(|(kind, number)| data.be32(*kind, *number));
         match self {
-            Self::Load(Selector::Meta(key), register) => numbers(&[(NFTA_META_KEY, *key), (NFTA_META_DREG, *register)]),
-            Self::Load(Selector::Ct(key), register) => numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]),
+            Self::Load(Selector::Meta(key), register) => {
+                write_numbers(&[(NFTA_META_KEY, *key), (NFTA_META_DREG, *register)])
+            }
+            Self::Load(Selector::Ct(key), register) => write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]),
             Self::Load(Selector::CtOriginal(key), register) => {
-                numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
+                write_numbers(&[(NFTA_CT_DREG, *register), (NFTA_CT_KEY, *key)]);
                 // 0 is `IP_CT_DIR_ORIGINAL`.
                 data.u8(NFTA_CT_DIRECTION, 0);
             }
             Self::Load(Selector::Payload { base, offset, length }, register) => {
-                numbers(&[
+                write_numbers(&[
                     (NFTA_PAYLOAD_DREG, *register),
                     (NFTA_PAYLOAD_BASE, *base),
                     (NFTA_PAYLOAD_OFFSET, *offset),
@@ -222,16 +225,16 @@ impl Expression {
                 ]);
             }
             Self::Fib { result, flags } => {
-                numbers(&[(NFTA_FIB_DREG, FIRST_REGISTER), (NFTA_FIB_RESULT, *result), (NFTA_FIB_FLAGS, *flags)])
+                write_numbers(&[(NFTA_FIB_DREG, FIRST_REGISTER), (NFTA_FIB_RESULT, *result), (NFTA_FIB_FLAGS, *flags)])
             }
             Self::RouteMss => {
                 const TCPMSS: u32 = 3;
-                numbers(&[(NFTA_RT_DREG, FIRST_REGISTER), (NFTA_RT_KEY, TCPMSS)]);
+                write_numbers(&[(NFTA_RT_DREG, FIRST_REGISTER), (NFTA_RT_KEY, TCPMSS)]);
             }
             Self::LowerMss => {
                 const TCP_OPTION: u32 = 1;
                 const MAXSEG: u8 = 2;
-                numbers(&[
+                write_numbers(&[
                     (NFTA_EXTHDR_SREG, FIRST_REGISTER),
                     (NFTA_EXTHDR_OP, TCP_OPTION),
                     // The 2-byte MSS follows the option's kind and length bytes.
@@ -242,7 +245,7 @@ impl Expression {
             }
             Self::ToNetworkOrder(size) => {
                 const HTON: u32 = 1;
-                numbers(&[
+                write_numbers(&[
                     (NFTA_BYTEORDER_SREG, FIRST_REGISTER),
                     (NFTA_BYTEORDER_DREG, FIRST_REGISTER),
                     (NFTA_BYTEORDER_OP, HTON),
@@ -254,7 +257,7 @@ impl Expression {
                 // The seed of `jhash` is arbitrary but fixed, so that a client gets the same container on every host,
                 // and after the load-balancing rule is rewritten.
                 const SEED: u32 = 1;
-                numbers(&[
+                write_numbers(&[
                     (NFTA_HASH_SREG, FIRST_REGISTER),
                     (NFTA_HASH_DREG, FIRST_REGISTER),
                     (NFTA_HASH_LEN, *length),
@@ -266,27 +269,27 @@ impl Expression {
                 const INET_CHECKSUM: u32 = 1;
                 const IN_PSEUDO_HEADER: u32 = 1;
                 let Selector::Payload { base, offset, length } = *field else { return };
-                numbers(&[
+                write_numbers(&[
                     (NFTA_PAYLOAD_SREG, FIRST_REGISTER),
                     (NFTA_PAYLOAD_BASE, base),
                     (NFTA_PAYLOAD_OFFSET, offset),
                     (NFTA_PAYLOAD_LEN, length),
                 ]);
                 if let Some(offset) = checksum {
-                    numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
+                    write_numbers(&[(NFTA_PAYLOAD_CSUM_TYPE, INET_CHECKSUM), (NFTA_PAYLOAD_CSUM_OFFSET, *offset)]);
                 }
                 // Let the kernel also update the TCP or UDP checksum. The only IP header fields that cnm changes are
                 // addresses, and these are part of the checksum's pseudo-header.
                 if base == NETWORK_HEADER {
-                    numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
+                    write_numbers(&[(NFTA_PAYLOAD_CSUM_FLAGS, IN_PSEUDO_HEADER)]);
                 }
             }
             Self::SocketTransparent => {
                 const TRANSPARENT: u32 = 0;
-                numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST_REGISTER)]);
+                write_numbers(&[(NFTA_SOCKET_KEY, TRANSPARENT), (NFTA_SOCKET_DREG, FIRST_REGISTER)]);
             }
             Self::Mask(mask) => {
-                numbers(&[
+                write_numbers(&[
                     (NFTA_BITWISE_SREG, FIRST_REGISTER),
                     (NFTA_BITWISE_DREG, FIRST_REGISTER),
                     (NFTA_BITWISE_LEN, mask.len() as u32),
@@ -295,15 +298,14 @@ impl Expression {
                 data.nest(NFTA_BITWISE_XOR, |value| value.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]));
             }
             Self::Compare { operator, bytes } => {
-                numbers(&[(NFTA_CMP_SREG, FIRST_REGISTER), (NFTA_CMP_OP, *operator as u32)]);
+                write_numbers(&[(NFTA_CMP_SREG, FIRST_REGISTER), (NFTA_CMP_OP, *operator as u32)]);
                 data.nest(NFTA_CMP_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
             Self::Lookup(set) => {
-                numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER)]);
+                write_numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
-                // `anonymous` is an anonymous set's id within the transaction, or 0 for a named set.
-                if set.anonymous != 0 {
-                    data.be32(NFTA_LOOKUP_SET_ID, set.anonymous);
+                if set.anonymous_id != 0 {
+                    data.be32(NFTA_LOOKUP_SET_ID, set.anonymous_id);
                 }
                 match set.value {
                     Value::None | Value::Timeout(_) => {}
@@ -312,51 +314,51 @@ impl Expression {
                 }
             }
             Self::Map(set, register) => {
-                numbers(&[(NFTA_LOOKUP_SREG, *register), (NFTA_LOOKUP_DREG, *register)]);
+                write_numbers(&[(NFTA_LOOKUP_SREG, *register), (NFTA_LOOKUP_DREG, *register)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
             }
             Self::NotIn(set) => {
                 const INVERTED: u32 = 1;
-                numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER), (NFTA_LOOKUP_FLAGS, INVERTED)]);
+                write_numbers(&[(NFTA_LOOKUP_SREG, FIRST_REGISTER), (NFTA_LOOKUP_FLAGS, INVERTED)]);
                 data.text(NFTA_LOOKUP_SET, set.name);
             }
             Self::Add(set) => {
                 const ADD: u32 = 0;
-                numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, ADD)]);
+                write_numbers(&[(NFTA_DYNSET_SREG_KEY, FIRST_REGISTER), (NFTA_DYNSET_OP, ADD)]);
                 data.text(NFTA_DYNSET_SET_NAME, set.name);
             }
             Self::Immediate(bytes) => {
-                numbers(&[(NFTA_IMMEDIATE_DREG, FIRST_REGISTER)]);
+                write_numbers(&[(NFTA_IMMEDIATE_DREG, FIRST_REGISTER)]);
                 data.nest(NFTA_IMMEDIATE_DATA, |value| value.attribute(NFTA_DATA_VALUE, bytes));
             }
-            Self::SetLabels => numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
-            Self::SetTrace => numbers(&[(NFTA_META_KEY, NFT_META_NFTRACE), (NFTA_META_SREG, FIRST_REGISTER)]),
+            Self::SetLabels => write_numbers(&[(NFTA_CT_KEY, NFT_CT_LABELS), (NFTA_CT_SREG, FIRST_REGISTER)]),
+            Self::SetTrace => write_numbers(&[(NFTA_META_KEY, NFT_META_NFTRACE), (NFTA_META_SREG, FIRST_REGISTER)]),
             Self::Verdict(verdict) => {
-                numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);
+                write_numbers(&[(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)]);
                 verdict.write(data, NFTA_IMMEDIATE_DATA);
             }
             Self::Masquerade => {}
             Self::MasqueradeRandomly => {
                 const NFTA_MASQ_FLAGS: u16 = 1;
                 const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
-                numbers(&[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)]);
+                write_numbers(&[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)]);
             }
             Self::Snat { family } => {
                 const SNAT: u32 = 0;
-                numbers(&[
+                write_numbers(&[
                     (NFTA_NAT_TYPE, SNAT),
                     (NFTA_NAT_FAMILY, nfproto(*family).into()),
                     (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
                 ]);
             }
-            Self::DnatAddress { family } => numbers(&[
+            Self::DnatAddress { family } => write_numbers(&[
                 (NFTA_NAT_TYPE, DNAT),
                 (NFTA_NAT_FAMILY, nfproto(*family).into()),
                 (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),
             ]),
             Self::Dnat { family } => {
                 let port = register(if family.is_v6() { 16 } else { 4 });
-                numbers(&[
+                write_numbers(&[
                     (NFTA_NAT_TYPE, DNAT),
                     (NFTA_NAT_FAMILY, nfproto(*family).into()),
                     (NFTA_NAT_REG_ADDR_MIN, FIRST_REGISTER),

@@ -51,7 +51,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// Returns a table whose name is known only at run time. Each distinct name is leaked once.
-    pub(crate) fn read(family: TableFamily, name: String) -> Self {
+    pub(crate) fn with_name(family: TableFamily, name: String) -> Self {
         static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
         let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(name) = names.iter().find(|known| **known == name) {
@@ -138,15 +138,22 @@ pub(crate) enum Verdict {
     Goto(String),
 }
 
+// The verdict codes: `NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO` and `NFT_RETURN`.
+const DROP: i32 = 0;
+const ACCEPT: i32 = 1;
+const JUMP: i32 = -3;
+const GOTO: i32 = -4;
+const RETURN: i32 = -5;
+
 impl Verdict {
-    /// `NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO` or `NFT_RETURN`.
+    /// Returns the kernel's number for the verdict.
     const fn code(&self) -> i32 {
         match self {
-            Self::Drop => 0,
-            Self::Accept => 1,
-            Self::Jump(_) => -3,
-            Self::Goto(_) => -4,
-            Self::Return => -5,
+            Self::Drop => DROP,
+            Self::Accept => ACCEPT,
+            Self::Jump(_) => JUMP,
+            Self::Goto(_) => GOTO,
+            Self::Return => RETURN,
         }
     }
 
@@ -161,11 +168,11 @@ impl Verdict {
     /// Parses a verdict. Returns `None` for verdicts that cnm never writes.
     pub(super) fn read(code: i32, chain: Option<String>) -> Option<Self> {
         match (code, chain) {
-            (0, _) => Some(Self::Drop),
-            (1, _) => Some(Self::Accept),
-            (-3, Some(chain)) => Some(Self::Jump(chain)),
-            (-4, Some(chain)) => Some(Self::Goto(chain)),
-            (-5, _) => Some(Self::Return),
+            (DROP, _) => Some(Self::Drop),
+            (ACCEPT, _) => Some(Self::Accept),
+            (JUMP, Some(chain)) => Some(Self::Jump(chain)),
+            (GOTO, Some(chain)) => Some(Self::Goto(chain)),
+            (RETURN, _) => Some(Self::Return),
             _ => None,
         }
     }
@@ -189,10 +196,12 @@ pub(super) fn user_data(kind: u8, value: &[u8]) -> Vec<u8> {
     [&[kind, length], &value[..usize::from(length)]].concat()
 }
 
+/// The type of the user data entry in which nft(8) expects the comment, a NUL-terminated string.
+const COMMENT_TYPE: u8 = 0;
+
 /// Returns the comment of a table, rule or element as user data.
 pub(super) fn comment_data(comment: &str) -> Vec<u8> {
-    // For nft(8), the entry of type 0 is the comment, a NUL-terminated string.
-    user_data(0, &[comment.as_bytes(), &[0]].concat())
+    user_data(COMMENT_TYPE, &[comment.as_bytes(), &[0]].concat())
 }
 
 /// The type number of a marker that cnm puts into the user data of set elements.
@@ -215,7 +224,7 @@ pub(super) fn find_user_data(mut data: &[u8], wanted: u8) -> Option<&[u8]> {
 
 /// Reads the comment in the user data of a rule or element.
 pub(super) fn read_comment(data: &[u8]) -> String {
-    find_user_data(data, 0).map(read_text).unwrap_or_default()
+    find_user_data(data, COMMENT_TYPE).map(read_text).unwrap_or_default()
 }
 
 #[cfg(test)]

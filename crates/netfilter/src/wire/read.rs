@@ -36,9 +36,9 @@ impl ListedChain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ChainState {
     /// The number of the chain's rules, plus the rules and elements that jump to the chain.
-    pub(crate) uses: u32,
+    pub(crate) use_count: u32,
     /// Whether the chain is a base chain with the policy drop.
-    pub(crate) drops: bool,
+    pub(crate) has_policy_drop: bool,
 }
 
 /// A rule as the kernel lists it.
@@ -110,8 +110,8 @@ fn hook_devices(hook: Attributes<'_>) -> Vec<String> {
 pub(super) fn chain_state(message: &Message<'_>) -> ChainState {
     let attributes = message.attributes(HEADER);
     ChainState {
-        uses: attributes.find(NFTA_CHAIN_USE).map_or(0, be32),
-        drops: attributes.find(NFTA_CHAIN_HOOK).is_some()
+        use_count: attributes.find(NFTA_CHAIN_USE).map_or(0, be32),
+        has_policy_drop: attributes.find(NFTA_CHAIN_HOOK).is_some()
             && attributes.find(NFTA_CHAIN_POLICY).map(be32) == Some(NF_DROP),
     }
 }
@@ -139,25 +139,26 @@ pub(crate) fn rule(attributes: Attributes<'_>) -> Option<ListedRule> {
 fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     let mut rejects = false;
     let mut has_limit = false;
-    let mut has_other = false;
+    let mut has_other_expression = false;
     let partial_rejection = find_partial_rejection(rule);
     // nft(8) puts an implicit protocol match before `reject with tcp reset` and `reject with icmp …`. Skip its two
     // expressions (a load and a comparison), so that they do not count as a condition of the rule.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
         let is_of_iptables = matches!(name, b"match\0" | b"target\0");
-        match if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name } {
+        let name = if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name };
+        match name {
             b"counter\0" | b"comment\0" | b"log\0" | b"LOG\0" | b"NFLOG\0" => {}
             b"immediate\0" if verdict.is_some() => {}
             b"reject\0" | b"REJECT\0" => rejects = true,
             b"limit\0" => has_limit = true,
-            _ => has_other = true,
+            _ => has_other_expression = true,
         }
     }
 
     match verdict {
         Some(Verdict::Accept) => Effect::Accept,
-        None if !rejects && !has_other => Effect::Log,
-        _ if has_limit || has_other => Effect::Other,
+        None if !rejects && !has_other_expression => Effect::Log,
+        _ if has_limit || has_other_expression => Effect::Other,
         // A rule without a verdict gets here only if it has a `reject`.
         None | Some(Verdict::Drop) => partial_rejection.unwrap_or(Effect::RefuseAll),
         Some(Verdict::Jump(chain) | Verdict::Goto(chain)) => Effect::Jump(chain.clone()),

@@ -39,7 +39,7 @@ impl Reply {
     }
 
     /// Returns the table's handle, or `None` if the reply is not a table.
-    pub(crate) const fn table(&self) -> Option<u64> {
+    pub(crate) const fn table_handle(&self) -> Option<u64> {
         if let Self::Table { handle, .. } = self { Some(*handle) } else { None }
     }
 

@@ -29,7 +29,7 @@ impl Rule {
     }
 
     /// Sets the transport protocol that iptables matches and targets require (`NFTA_RULE_COMPAT`).
-    pub(crate) fn of_protocol(self, number: u8) -> Self {
+    pub(crate) fn declare_protocol(self, number: u8) -> Self {
         Self { protocol: Some(number), ..self }
     }
 
@@ -54,7 +54,7 @@ impl Rule {
     }
 
     /// `<selector> & <mask> != 0`, which nft(8) writes as `ct state established,related`, for example.
-    fn has(self, selector: Selector, mask: Vec<u8>) -> Self {
+    fn has_any_bit(self, selector: Selector, mask: Vec<u8>) -> Self {
         let zero = vec![0; mask.len()];
         self.compare_masked(selector, mask, Operator::NotEqual, zero)
     }
@@ -100,12 +100,12 @@ impl Rule {
 
     /// `iifname "<device>"`.
     pub(crate) fn iifname(self, device: &str) -> Self {
-        self.is(Selector::IIFNAME, Key::default().ifname(device).done())
+        self.is(Selector::IIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `oifname "<device>"`.
     pub(crate) fn oifname(self, device: &str) -> Self {
-        self.is(Selector::OIFNAME, Key::default().ifname(device).done())
+        self.is(Selector::OIFNAME, Key::default().ifname(device).into_bytes())
     }
 
     /// `ip saddr <net>` or `ip6 saddr <net>` in a table of the family inet.
@@ -142,7 +142,7 @@ impl Rule {
 
     /// `<key> != @<set> add @<set> { <key> }`: matches the first packet with a given key. Further packets with that key
     /// do not match until the key expires from the set.
-    pub(crate) fn once(self, selectors: &[Selector], set: &'static Set) -> Self {
+    pub(crate) fn once_per_key(self, selectors: &[Selector], set: &'static Set) -> Self {
         self.not_in(selectors, set).load_key(selectors, set).then([Expression::Add(set)])
     }
 
@@ -163,30 +163,30 @@ impl Rule {
 
     /// `ct state established,related`.
     pub(crate) fn established(self) -> Self {
-        self.has(Selector::CT_STATE, ESTABLISHED_RELATED.to_ne_bytes().to_vec())
+        self.has_any_bit(Selector::CT_STATE, ESTABLISHED_RELATED.to_ne_bytes().to_vec())
     }
 
     /// `ct state new`.
     pub(crate) fn new_connection(self) -> Self {
         const NEW: u32 = 8;
-        self.has(Selector::CT_STATE, NEW.to_ne_bytes().to_vec())
+        self.has_any_bit(Selector::CT_STATE, NEW.to_ne_bytes().to_vec())
     }
 
     /// `ct state invalid`.
     pub(crate) fn invalid(self) -> Self {
         const INVALID: u32 = 1;
-        self.has(Selector::CT_STATE, INVALID.to_ne_bytes().to_vec())
+        self.has_any_bit(Selector::CT_STATE, INVALID.to_ne_bytes().to_vec())
     }
 
     /// `ct status snat,dnat`.
     pub(crate) fn translated(self) -> Self {
         const IPS_SRC_NAT: u32 = 1 << 4;
-        self.has(Selector::CT_STATUS, (IPS_SRC_NAT | IPS_DST_NAT).to_ne_bytes().to_vec())
+        self.has_any_bit(Selector::CT_STATUS, (IPS_SRC_NAT | IPS_DST_NAT).to_ne_bytes().to_vec())
     }
 
     /// `ct status dnat`: the connection was redirected.
     pub(crate) fn redirected(self) -> Self {
-        self.has(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec())
+        self.has_any_bit(Selector::CT_STATUS, IPS_DST_NAT.to_ne_bytes().to_vec())
     }
 
     /// `ct status ! dnat`.
@@ -207,12 +207,12 @@ impl Rule {
             Operator::Equal,
             vec![RST],
         );
-        reset.is(Selector::CT_DIRECTION, [REPLY]).has(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
+        reset.is(Selector::CT_DIRECTION, [REPLY]).has_any_bit(Selector::CT_STATUS, IPS_DYING.to_ne_bytes().to_vec())
     }
 
     /// `ct label <bit>`.
     pub(crate) fn has_label(self, bit: u8) -> Self {
-        self.has(Selector::CT_LABEL, label(bit))
+        self.has_any_bit(Selector::CT_LABEL, label(bit))
     }
 
     /// `ct label set <bit>`.

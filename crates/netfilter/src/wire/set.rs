@@ -70,7 +70,9 @@ impl DataType {
             Self::Group => u32::from_be_bytes([octet(0), octet(1), octet(2), octet(3)]).to_string(),
             Self::Integer => netlink::read_u32(bytes).to_string(),
             Self::Mark => format!("{:#010x}", netlink::read_u32(bytes)),
-            Self::Protocol => Protocol::of_number(octet(0)).map_or_else(|| octet(0).to_string(), |one| one.to_string()),
+            Self::Protocol => {
+                Protocol::of_number(octet(0)).map_or_else(|| octet(0).to_string(), |protocol| protocol.to_string())
+            }
             Self::Port => u16::from_be_bytes([octet(0), octet(1)]).to_string(),
         }
     }
@@ -122,7 +124,7 @@ pub(crate) struct Set {
     pub(crate) intervals: bool,
     /// The id of an anonymous set within its transaction, or 0 for a named set. An anonymous set belongs to a single
     /// rule.
-    pub(crate) anonymous: u32,
+    pub(crate) anonymous_id: u32,
 }
 
 /// The name of all anonymous sets. The kernel replaces `%d`.
@@ -177,19 +179,20 @@ impl Set {
             Value::Verdict | Value::Data(_) => MAP,
             Value::Timeout(_) => TIMEOUT_DYNAMIC,
         };
-        let anonymous = if self.anonymous == 0 { 0 } else { ANONYMOUS_CONSTANT };
+        let anonymous_flags = if self.anonymous_id == 0 { 0 } else { ANONYMOUS_CONSTANT };
         // Tell nft(8) the key's byte order in the set's user data; 1 means host byte order. Otherwise nft(8) lists
         // interface names and numbers with their bytes reversed.
-        let order = u32::from([DataType::Ifname, DataType::Integer].iter().any(|one| self.key == [*one]));
+        const KEY_BYTE_ORDER: u8 = 0;
+        let is_host_order = matches!(self.key, [DataType::Ifname | DataType::Integer]);
         SetType {
-            flags: anonymous | kind | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
+            flags: anonymous_flags | kind | if self.intervals { INTERVAL | CONCATENATION } else { 0 },
             key: type_of(self.key),
             value: match self.value {
                 Value::None | Value::Timeout(_) => 0,
                 Value::Verdict => VERDICT,
                 Value::Data(parts) => type_of(parts),
             },
-            user_data: user_data(0, &order.to_ne_bytes()),
+            user_data: user_data(KEY_BYTE_ORDER, &u32::from(is_host_order).to_ne_bytes()),
         }
     }
 
@@ -213,14 +216,14 @@ impl Set {
             batch.nest(NFTA_SET_DESC, |description| {
                 description.nest(NFTA_SET_DESC_CONCAT, |parts| {
                     for part in self.key {
-                        parts.nest(NFTA_LIST_ELEM, |one| one.be32(NFTA_SET_FIELD_LEN, part.length() as u32));
+                        parts.nest(NFTA_LIST_ELEM, |field| field.be32(NFTA_SET_FIELD_LEN, part.length() as u32));
                     }
                 });
             });
         }
         // The kernel requires an id for each new set. Named sets are referenced by name, so they all get 0. No
         // anonymous set may use 0, because Linux 6.1 takes the first set with a matching id.
-        batch.be32(NFTA_SET_ID, self.anonymous);
+        batch.be32(NFTA_SET_ID, self.anonymous_id);
         batch.attribute(NFTA_SET_USERDATA, &user_data);
     }
 }
@@ -278,7 +281,7 @@ impl Key {
         self
     }
 
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 }
@@ -322,7 +325,7 @@ impl Element {
     pub(crate) fn new(set: &'static Set, key: Key) -> Self {
         Self {
             set,
-            key: key.done(),
+            key: key.into_bytes(),
             end: None,
             verdict: None,
             data: Vec::new(),
@@ -357,8 +360,8 @@ impl Element {
     /// Writes the element's netlink attributes, except the table's name.
     pub(super) fn write(&self, batch: &mut Batch, part: ElementPart) {
         batch.text(NFTA_SET_ELEM_LIST_SET, self.set.name);
-        if self.set.anonymous != 0 {
-            batch.be32(NFTA_SET_ELEM_LIST_SET_ID, self.set.anonymous);
+        if self.set.anonymous_id != 0 {
+            batch.be32(NFTA_SET_ELEM_LIST_SET_ID, self.set.anonymous_id);
         }
         batch.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
             list.nest(NFTA_LIST_ELEM, |element| {
@@ -407,13 +410,13 @@ mod tests {
         key: &[DataType::Ifname, DataType::Ipv4],
         value: Value::Verdict,
         intervals: false,
-        anonymous: 0,
+        anonymous_id: 0,
     };
 
     #[test]
     fn ranges_overlap_if_all_their_parts_do() {
         let range = |interface: &str, first: [u8; 4], last: [u8; 4]| Element {
-            end: Some(Key::default().last_ifname(interface).bytes(&last).done()),
+            end: Some(Key::default().last_ifname(interface).bytes(&last).into_bytes()),
             ..Element::new(&SET, Key::default().first_ifname(interface).bytes(&first))
         };
         let one = range("veth*", [10, 1, 2, 0], [10, 1, 2, 255]);
@@ -426,13 +429,13 @@ mod tests {
 
     #[test]
     fn a_key_is_written_and_shown_part_by_part() {
-        let key = Key::default().ifname("cni0").bytes(&[10, 1, 2, 3]).done();
+        let key = Key::default().ifname("cni0").bytes(&[10, 1, 2, 3]).into_bytes();
         assert_eq!(key.len(), length_of(SET.key) as usize);
         assert_eq!(SET.show_key(&key), "cni0 . 10.1.2.3");
         assert_eq!(type_of(SET.key), 0xa47);
         assert_eq!(SET.to_string(), "map s of table inet t");
         assert_eq!(SET.show_key(&key[..18]), "cni0 . 10.1.0.0");
-        assert_eq!(Key::default().bytes(&[1, 2, 3, 4, 5, 6]).done().len(), 8);
-        assert_eq!(Key::default().ifname("a-name-that-is-too-long").done().len(), 16);
+        assert_eq!(Key::default().bytes(&[1, 2, 3, 4, 5, 6]).into_bytes().len(), 8);
+        assert_eq!(Key::default().ifname("a-name-that-is-too-long").into_bytes().len(), 16);
     }
 }

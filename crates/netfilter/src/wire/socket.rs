@@ -38,7 +38,7 @@ const TRIES: usize = 60;
 /// error like `EEXIST`. Such an error is slower than `ERESTART`, because it takes an RCU grace period.
 const TRIES_WITH_GENERATION: usize = 40;
 /// How often [`Nft::transact`] retries after `ENOENT`, `EBUSY` or `EEXIST`, which a concurrent change may have caused.
-const RACES: usize = 3;
+const MAX_RACE_RETRIES: usize = 3;
 
 /// What the kernel does with a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,11 +101,11 @@ impl Nft {
 
     fn ask_once(&mut self, requests: &[Request<'_>]) -> Result<View, KernelError> {
         let mut batch = self.socket.batch();
-        let first = batch.message(MessageType::GetGeneration.number(), flags::ACK, &header(0, 0));
+        let first_sequence = batch.message(MessageType::GetGeneration.number(), flags::ACK, &header(0, 0));
         requests.iter().for_each(|request| request.write(&mut batch));
 
         let mut view = View { generation: 0, replies: vec![Reply::Absent; requests.len()] };
-        let read = |message: Message<'_>| match message.sequence.wrapping_sub(first) as usize {
+        let read = |message: Message<'_>| match message.sequence.wrapping_sub(first_sequence) as usize {
             0 => view.generation = read::generation(&message),
             index => view.replies[index - 1] = requests[index - 1].read(&message),
         };
@@ -136,7 +136,7 @@ impl Nft {
         &mut self,
         mut plan: impl FnMut(&mut Self) -> Result<(Option<u32>, Vec<Step>), KernelError>,
     ) -> Result<(), KernelError> {
-        let mut last = Ok(());
+        let mut last_result = Ok(());
         let mut races = 0;
         for attempt in 0..TRIES {
             let (generation, steps) = plan(self)?;
@@ -147,18 +147,18 @@ impl Nft {
             let generation = if attempt < TRIES_WITH_GENERATION { generation } else { None };
             match self.commit_once(generation, &steps) {
                 Ok(()) => return Ok(()),
-                Err(error) if error.errno == ERESTART => last = Err(error),
+                Err(error) if error.errno == ERESTART => last_result = Err(error),
                 Err(error) if !matches!(error.errno, ENOENT | EBUSY | EEXIST) => return Err(error),
                 // In the first `TRIES_WITH_GENERATION` attempts, a concurrent change normally causes `ERESTART`. If a
                 // different error keeps occurring in these attempts, it has another cause, so give up.
-                Err(error) if races == RACES && attempt < TRIES_WITH_GENERATION => return Err(error),
+                Err(error) if races == MAX_RACE_RETRIES && attempt < TRIES_WITH_GENERATION => return Err(error),
                 Err(error) => {
                     races += 1;
-                    last = Err(error);
+                    last_result = Err(error);
                 }
             }
         }
-        last
+        last_result
     }
 
     /// Makes all changes or none.
@@ -167,7 +167,7 @@ impl Nft {
     }
 
     /// Lets the kernel check the steps without applying them. Returns the index and errno of the first refused step.
-    pub(crate) fn try_out(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
+    pub(crate) fn dry_run(&mut self, steps: &[Step]) -> Result<Option<(usize, i32)>, KernelError> {
         match self.send(None, steps, SendMode::DryRun)? {
             Outcome::Refused { index, refusal } if index > 0 => Ok(Some((index - 1, refusal.errno))),
             _ => Ok(None),
@@ -198,7 +198,7 @@ impl Nft {
     /// Sends a transaction, and reads the kernel's acknowledgements and errors.
     fn send(&mut self, generation: Option<u32>, steps: &[Step], mode: SendMode) -> Result<Outcome, KernelError> {
         let mut batch = self.socket.batch();
-        let first = batch.message(BATCH_BEGIN, 0, &header(0, SUBSYSTEM));
+        let first_sequence = batch.message(BATCH_BEGIN, 0, &header(0, SUBSYSTEM));
         if let Some(generation) = generation {
             batch.be32(NFNL_BATCH_GENID, generation);
         }
@@ -217,7 +217,7 @@ impl Nft {
         let mut acknowledged = false;
         let mut refusal: Option<(usize, Refusal)> = None;
         let mut read = |message: Message<'_>| {
-            let index = message.sequence.wrapping_sub(first) as usize;
+            let index = message.sequence.wrapping_sub(first_sequence) as usize;
             match netlink::acknowledgement(&message) {
                 Some(Ok(())) if index < batch.count() => acknowledged = true,
                 Some(Err(error))
@@ -287,14 +287,14 @@ impl Nft {
         chain: Option<&str>,
         mut read: impl FnMut(Attributes<'_>) -> Option<T>,
     ) -> Result<Vec<T>, KernelError> {
-        let is = |value: Option<&[u8]>, name: &str| {
+        let equals_name = |value: Option<&[u8]>, name: &str| {
             value.and_then(|value| value.strip_suffix(&[0])) == Some(name.as_bytes())
         };
         let each = |listed: &mut Vec<T>, message: Message<'_>| {
             let rule = message.attributes(HEADER);
             // Skip other chains' rules: kernels before 5.9 return them, too, when asked for a base chain's rules.
-            if is(rule.find(NFTA_RULE_TABLE), table.name)
-                && chain.is_none_or(|chain| is(rule.find(NFTA_RULE_CHAIN), chain))
+            if equals_name(rule.find(NFTA_RULE_TABLE), table.name)
+                && chain.is_none_or(|chain| equals_name(rule.find(NFTA_RULE_CHAIN), chain))
             {
                 listed.extend(read(rule));
             }

@@ -45,10 +45,10 @@ impl Conntrack {
         let Connection { source, destination, .. } = connection;
         let mut batch = self.socket.batch();
         batch.message(NEW, flags::ACK | flags::CREATE | flags::EXCL, &header(Family::of(source.ip())));
-        write_tuple(&mut batch, ORIGINAL, connection);
-        write_tuple(&mut batch, REPLY, Connection { source: destination, destination: source, ..connection });
+        write_tuple(&mut batch, CTA_TUPLE_ORIG, connection);
+        write_tuple(&mut batch, CTA_TUPLE_REPLY, Connection { source: destination, destination: source, ..connection });
         batch.be32(CTA_TIMEOUT, LIFETIME_SECONDS);
-        batch.be32(STATUS, IPS_CONFIRMED | IPS_FIXED_TIMEOUT);
+        batch.be32(CTA_STATUS, IPS_CONFIRMED | IPS_FIXED_TIMEOUT);
         batch.nest(CTA_PROTOINFO, |info| {
             info.nest(CTA_PROTOINFO_TCP, |tcp| tcp.u8(CTA_PROTOINFO_TCP_STATE, TCP_CONNTRACK_SYN_SENT));
         });
@@ -67,7 +67,7 @@ impl Conntrack {
     pub fn delete_one(&mut self, connection: Connection) -> Result<(), KernelError> {
         let mut batch = self.socket.batch();
         batch.message(DELETE, flags::ACK, &header(Family::of(connection.source.ip())));
-        write_tuple(&mut batch, ORIGINAL, connection);
+        write_tuple(&mut batch, CTA_TUPLE_ORIG, connection);
         self.send_one(&batch, "delete a tracked connection")
     }
 

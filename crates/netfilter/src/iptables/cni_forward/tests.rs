@@ -27,7 +27,7 @@ fn create(tables: &mut Tables<'_>, owner: &Owner, forwarding: &Forwarding) {
 }
 
 fn remove(tables: &mut Tables<'_>, owner: Option<&Owner>, known: &[FamilyForwarding<'_>]) {
-    let changes = delete(tables, known, &|tag| owner.is_some_and(|owner| owner.tag() == *tag)).unwrap();
+    let changes = plan_deletion(tables, known, &|tag| owner.is_some_and(|owner| owner.tag() == *tag)).unwrap();
     tables.apply(changes);
 }
 
@@ -131,12 +131,12 @@ fn rules_of_an_older_reference_plugin_are_used_and_deleted() {
     // The policy stays for the attachment of the reference plugin, which has no owner.
     remove(&mut tables, Some(&owner), &[]);
     assert_eq!(all(&mut tables), old);
-    assert!(!tables.has_chain(FILTER, OWNERS).unwrap());
+    assert!(!tables.has_chain(FILTER, CNM_FORWARD).unwrap());
     // Its address is known from prevResult.
     remove(&mut tables, None, &[attachment(&first)]);
     let left = all(&mut tables);
     assert!(left.iter().all(|rule| !rule.contains("10.1.2.3") && !rule.contains("cni0")), "{left:?}");
-    assert_eq!(delete(&mut tables, &[attachment(&first)], &|_| false).unwrap(), []);
+    assert_eq!(plan_deletion(&mut tables, &[attachment(&first)], &|_| false).unwrap(), []);
 }
 
 #[test]
@@ -149,9 +149,9 @@ fn rules_that_another_attachment_needs_stay() {
     create(&mut tables, &b, &same);
     remove(&mut tables, Some(&a), &[attachment(&same)]);
     assert_eq!(attachment(&same).compare(&mut tables).unwrap(), [""; 0]);
-    assert_eq!(tables.texts(FILTER, OWNERS).len(), 1);
+    assert_eq!(tables.texts(FILTER, CNM_FORWARD).len(), 1);
     remove(&mut tables, Some(&b), &[]);
-    assert!(!tables.has_chain(FILTER, OWNERS).unwrap());
+    assert!(!tables.has_chain(FILTER, CNM_FORWARD).unwrap());
     let left = all(&mut tables);
     assert!(left.iter().all(|rule| !rule.contains("cni0") && !rule.contains("10.1.2.3")), "{left:?}");
 }

@@ -82,17 +82,20 @@ fn rules_are_those_of_the_reference() {
     let before = listing(&mut ours, NAT);
     publish(&mut ours, &owner, &publication).unwrap();
     assert_eq!(listing(&mut ours, NAT), before);
-    assert_eq!(unused(&mut theirs, "web", &|_| false).unwrap(), HashSet::from([Owner::new("web", "c0ffee", "")]));
-    assert_eq!(unused(&mut theirs, "web", &|id| id == "c0ffee").unwrap(), HashSet::new());
-    assert_eq!(unused(&mut theirs, "db", &|_| false).unwrap(), HashSet::new());
+    assert_eq!(
+        find_stale_owners(&mut theirs, "web", &|_| false).unwrap(),
+        HashSet::from([Owner::new("web", "c0ffee", "")])
+    );
+    assert_eq!(find_stale_owners(&mut theirs, "web", &|id| id == "c0ffee").unwrap(), HashSet::new());
+    assert_eq!(find_stale_owners(&mut theirs, "db", &|_| false).unwrap(), HashSet::new());
 }
 
 #[test]
 fn ports_are_deleted_by_names_alone() {
     let mut tables = Tables::parse(REFERENCE);
     let mut deleted = Vec::new();
-    assert_eq!(delete(&mut tables, &Owner::new("web", "other", "eth0"), &mut deleted).unwrap(), []);
-    let changes = delete(&mut tables, &Owner::new("web", "c0ffee", "eth7"), &mut deleted).unwrap();
+    assert_eq!(plan_deletion(&mut tables, &Owner::new("web", "other", "eth0"), &mut deleted).unwrap(), []);
+    let changes = plan_deletion(&mut tables, &Owner::new("web", "c0ffee", "eth7"), &mut deleted).unwrap();
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, HOSTPORT_DNAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-DN-6fa081a84f4feb16e3c81").unwrap());
@@ -107,7 +110,7 @@ fn the_chains_of_old_reference_plugins_are_deleted() {
                -A CNI-HOSTPORT-SNAT -s 127.0.0.1/32 -d 10.1.2.2/32 -j CNI-SN-6fa081a84f4feb16e3c81\n\
                -A CNI-SN-6fa081a84f4feb16e3c81 -p tcp -m tcp --dport 80 -j MASQUERADE\nCOMMIT\n";
     let mut tables = Tables::parse(old);
-    let changes = delete(&mut tables, &Owner::new("web", "c0ffee", "eth0"), &mut Vec::new()).unwrap();
+    let changes = plan_deletion(&mut tables, &Owner::new("web", "c0ffee", "eth0"), &mut Vec::new()).unwrap();
     tables.apply(changes);
     assert_eq!(listing(&mut tables, NAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-SN-6fa081a84f4feb16e3c81").unwrap());

@@ -32,7 +32,7 @@ pub(crate) struct Rule {
 /// A value that packets must have or, with `!`, must not have.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Condition<T> {
-    pub(crate) not: bool,
+    pub(crate) is_negated: bool,
     pub(crate) value: T,
 }
 

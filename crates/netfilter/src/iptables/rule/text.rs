@@ -11,10 +11,10 @@ impl Rule {
     pub(crate) fn parse(text: &str) -> Self {
         let mut rule = Self::default();
         // Group the words by option. The word after `--comment` is a value, even if it looks like an option.
-        for option in words(text).chunk_by(|before, word| before.value == "--comment" || !word.begins_option()) {
+        for option in split_words(text).chunk_by(|before, word| before.value == "--comment" || !word.begins_option()) {
             let values: Vec<&str> = option.iter().map(|word| word.value.as_ref()).collect();
-            let (name, not) = values[0].strip_prefix("! ").map_or((values[0], false), |name| (name, true));
-            if rule.set(not, name, &values[1..]).is_none() {
+            let (name, is_negated) = values[0].strip_prefix("! ").map_or((values[0], false), |name| (name, true));
+            if rule.set_option(is_negated, name, &values[1..]).is_none() {
                 let written = option.iter().map(|word| word.written).collect::<Vec<_>>().join(" ");
                 match name {
                     "-j" => rule.target = Some(Target::Other(written)),
@@ -26,15 +26,15 @@ impl Rule {
     }
 
     /// Stores one option in the rule. Returns `None` if cnm does not know the option.
-    fn set(&mut self, not: bool, name: &str, values: &[&str]) -> Option<()> {
+    fn set_option(&mut self, is_negated: bool, name: &str, values: &[&str]) -> Option<()> {
         match (name, values) {
-            ("-s", [net]) => self.source = Some(Condition { not, value: net.parse().ok()? }),
-            ("-d", [net]) => self.destination = Some(Condition { not, value: net.parse().ok()? }),
+            ("-s", [net]) => self.source = Some(Condition { is_negated, value: net.parse().ok()? }),
+            ("-d", [net]) => self.destination = Some(Condition { is_negated, value: net.parse().ok()? }),
             // An interface name that ends with `+` is a wildcard: `cni+` matches all names with the prefix `cni`.
             ("-i" | "-o", [interface]) if interface.ends_with('+') => return None,
-            ("-i", [interface]) => self.in_interface = Some(Condition { not, value: (*interface).to_owned() }),
-            ("-o", [interface]) => self.out_interface = Some(Condition { not, value: (*interface).to_owned() }),
-            (..) if not => return None,
+            ("-i", [interface]) => self.in_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
+            ("-o", [interface]) => self.out_interface = Some(Condition { is_negated, value: (*interface).to_owned() }),
+            (..) if is_negated => return None,
             ("-p", [name]) => self.protocol = Some(PROTOCOLS.iter().find(|(_, known)| known == name)?.0),
             ("-m", [name, option, value]) => self.matches.push(Match::parse(name, option, value)?),
             ("-g", [chain]) => self.target = Some(Target::Goto((*chain).to_owned())),
@@ -113,7 +113,7 @@ impl Word<'_> {
     }
 }
 
-fn words(text: &str) -> Vec<Word<'_>> {
+fn split_words(text: &str) -> Vec<Word<'_>> {
     let mut words = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
@@ -149,20 +149,20 @@ fn unquote(quoted: &str) -> (usize, Cow<'_, str>) {
 
 /// Returns the option that adds a comment. A string of more than 255 bytes is cut, because iptables refuses it.
 pub(crate) fn comment(text: &str) -> String {
-    format!("-m comment --comment {}", quote(cut(text, COMMENT_LENGTH)))
+    format!("-m comment --comment {}", quote(truncate(text, MAX_COMMENT_LENGTH)))
 }
 
 /// Returns the option that adds a comment. A string of more than 255 bytes is cut, and ends with `...`.
 pub(crate) fn comment_with_ellipsis(text: &str) -> String {
     match text.len() {
-        0..=COMMENT_LENGTH => comment(text),
-        _ => comment(&format!("{}...", cut(text, COMMENT_LENGTH - 3))),
+        0..=MAX_COMMENT_LENGTH => comment(text),
+        _ => comment(&format!("{}...", truncate(text, MAX_COMMENT_LENGTH - 3))),
     }
 }
 
-const COMMENT_LENGTH: usize = 255;
+const MAX_COMMENT_LENGTH: usize = 255;
 
-fn cut(text: &str, length: usize) -> &str {
+fn truncate(text: &str, length: usize) -> &str {
     let end = (0..=length.min(text.len())).rev().find(|&at| text.is_char_boundary(at));
     &text[..end.unwrap_or_default()]
 }
@@ -187,10 +187,10 @@ impl Display for Rule {
     /// Writes the rule as `iptables-save` prints it after the chain's name, with a leading space.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Self { source, destination, in_interface, out_interface, protocol, matches, target } = self;
-        option(f, "-s", source.as_ref())?;
-        option(f, "-d", destination.as_ref())?;
-        option(f, "-i", in_interface.as_ref())?;
-        option(f, "-o", out_interface.as_ref())?;
+        write_option(f, "-s", source.as_ref())?;
+        write_option(f, "-d", destination.as_ref())?;
+        write_option(f, "-i", in_interface.as_ref())?;
+        write_option(f, "-o", out_interface.as_ref())?;
         let protocol = protocol.map(|number| {
             let known = PROTOCOLS.iter().find(|(known, _)| *known == number);
             known.map_or_else(|| number.to_string(), |(_, name)| (*name).to_owned())
@@ -233,7 +233,7 @@ impl Display for Rule {
     }
 }
 
-fn option<T: Display>(f: &mut Formatter<'_>, name: &str, condition: Option<&Condition<T>>) -> fmt::Result {
-    let Some(Condition { not, value }) = condition else { return Ok(()) };
-    write!(f, "{}{name} {value}", if *not { " ! " } else { " " })
+fn write_option<T: Display>(f: &mut Formatter<'_>, name: &str, condition: Option<&Condition<T>>) -> fmt::Result {
+    let Some(Condition { is_negated, value }) = condition else { return Ok(()) };
+    write!(f, "{}{name} {value}", if *is_negated { " ! " } else { " " })
 }

@@ -16,16 +16,16 @@ use crate::wire::{DataType, Expression, Hook, Operator, Rule, Selector, Set, Ver
 const CHAIN: &str = "firewall-forward";
 /// The chain for the administrator's rules.
 pub(crate) const ADMIN: &str = "admin";
-const INVALID: &str = "masqueraded-invalid";
-const SYN: &str = "masqueraded-syn";
+const INVALID_CHAIN: &str = "masqueraded-invalid";
+const SYN_CHAIN: &str = "masqueraded-syn";
 
 /// The endpoints whose DEL must search the map [`CHAIN_OWNERS`] for chains of the plugin `firewall`.
 ///
 /// These chains usually belong to a whole network and not to an endpoint, so most DELs can skip the slow search.
-pub(crate) static OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
+pub(crate) static FIREWALL_OWNERS: Set = set("firewall_owners", &[DataType::Mark, DataType::Mark]);
 /// The subnets that cnm has added to a firewalld zone. The key is the handle of firewalld's table and a hash of the
 /// subnet. A reload makes firewalld forget the subnets and changes the handle, so the old keys stop matching.
-pub(crate) static ZONED: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
+pub(crate) static FIREWALLD_SUBNETS: Set = set("firewalld_subnets", &[DataType::Mark; 3]);
 /// The masqueraded subnets, each with the host interface that leads to it.
 static MASQUERADED4: Set = Set { intervals: true, ..set("ipmasq_subnets4", &[DataType::Ifname, DataType::Ipv4]) };
 static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[DataType::Ifname, DataType::Ipv6]) };
@@ -33,8 +33,8 @@ static MASQUERADED6: Set = Set { intervals: true, ..set("ipmasq_subnets6", &[Dat
 /// The forward chain with only the jump to the administrator's chain. It works on every kernel that has nf_tables.
 pub(crate) static MINIMAL_BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &OWNERS, &ZONED],
-    open_chains: &[ADMIN],
+    sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS],
+    empty_chains: &[ADMIN],
     chains: || vec![Chain::with_hook(CHAIN, Hook::FORWARD, vec![jump_to_admin()])],
 };
 
@@ -42,11 +42,15 @@ pub(crate) static MINIMAL_BASE: Base = Base {
 /// [`MINIMAL_BASE`], in which that chain only jumps to the administrator's chain.
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &OWNERS, &ZONED, &MASQUERADED4, &MASQUERADED6],
-    open_chains: &[ADMIN],
+    sets: &[&CHAIN_OWNERS, &FIREWALL_OWNERS, &FIREWALLD_SUBNETS, &MASQUERADED4, &MASQUERADED6],
+    empty_chains: &[ADMIN],
     chains: || {
         let chain = |name: &str, rules| Chain { table: INET, name: name.into(), hook: None, rules };
-        vec![chain(INVALID, invalid_rules()), chain(SYN, syn_rules()), Chain::with_hook(CHAIN, Hook::FORWARD, rules())]
+        vec![
+            chain(INVALID_CHAIN, invalid_rules()),
+            chain(SYN_CHAIN, syn_rules()),
+            Chain::with_hook(CHAIN, Hook::FORWARD, forward_rules()),
+        ]
     },
 };
 
@@ -66,15 +70,15 @@ fn jump_to_admin() -> Rule {
 
 /// Returns the rules of the chain `firewall-forward`. Every forwarded packet passes them, so a rule begins with its
 /// cheapest test where possible: the comparison of a header byte, which the kernel evaluates inline.
-fn rules() -> Vec<Rule> {
+fn forward_rules() -> Vec<Rule> {
     const SYN_FLAG: u8 = 2;
     let loopback = Rule::default().address(Selector::saddr(Family::V4), LOOPBACK, Operator::Equal).family(Family::V4);
     let syn = Rule::default().compare_masked(Selector::TCP_FLAGS, vec![SYN_FLAG], Operator::Equal, vec![SYN_FLAG]);
     vec![
         loopback.verdict(Verdict::Drop).comment(FORGED_LOOPBACK),
         jump_to_admin(),
-        Rule::default().invalid().verdict(Verdict::Jump(INVALID.into())).comment("NAT does not change it"),
-        syn.verdict(Verdict::Jump(SYN.into())).comment("a SYN of TCP announces the MSS"),
+        Rule::default().invalid().verdict(Verdict::Jump(INVALID_CHAIN.into())).comment("NAT does not change it"),
+        syn.verdict(Verdict::Jump(SYN_CHAIN.into())).comment("a SYN of TCP announces the MSS"),
     ]
 }
 
@@ -98,13 +102,13 @@ fn syn_rules() -> Vec<Rule> {
     // `model::network_group` and `model::shared_group`.
     const GROUPS: u32 = 0x4000_0000;
     const MASK: u32 = 0xc000_0000;
-    let is_own = |group| {
+    let match_cnm_link = |group| {
         Rule::default().compare_masked(group, MASK.to_ne_bytes().into(), Operator::Equal, GROUPS.to_ne_bytes().into())
     };
     let clamp = |rule: Rule| rule.then(Expression::CLAMP_MSS).verdict(Verdict::Return);
     let mut rules = vec![
-        is_own(Selector::OIFGROUP).verdict(Verdict::Return).comment("to a container"),
-        clamp(is_own(Selector::IIFGROUP)).comment("from a container: a VPN may have a smaller MTU"),
+        match_cnm_link(Selector::OIFGROUP).verdict(Verdict::Return).comment("to a container"),
+        clamp(match_cnm_link(Selector::IIFGROUP)).comment("from a container: a VPN may have a smaller MTU"),
     ];
     rules.extend(
         Family::BOTH.map(|family| clamp(from_masqueraded(family)).comment("the same on another program's bridge")),

@@ -15,41 +15,52 @@ use model::{Family, Inbound};
 use crate::nftables::definition::{
     Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, look_up_output, map,
 };
-use crate::nftables::port_maps::published_ports;
+use crate::nftables::port_maps::match_published_ports;
 use crate::wire::{DataType, Element, Hook, Rule, Set, Verdict};
 
 /// Maps an IPv4 packet's output bridge to the chain that enforces the bridge's gateway mode.
-static TO4: Set = map("gateway_mode4", &[DataType::Ifname]);
-static TO6: Set = map("gateway_mode6", &[DataType::Ifname]);
+static CHAINS_BY_OUTPUT4: Set = map("gateway_mode4", &[DataType::Ifname]);
+static CHAINS_BY_OUTPUT6: Set = map("gateway_mode6", &[DataType::Ifname]);
 
 /// The maps and the base chain that all bridges with a gateway mode share.
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &TO4, &TO6],
-    open_chains: &[],
+    sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
+    empty_chains: &[],
     chains: || {
         let mut rules = vec![Rule::default().established().verdict(Verdict::Return).comment("every mode accepts them")];
-        rules.extend(look_up_output(&TO4, &TO6, "to a network with a gateway mode"));
+        rules.extend(look_up_output(&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6, "to a network with a gateway mode"));
         vec![Chain::with_hook("gateway-mode-forward", Hook::FORWARD, rules)]
     },
 };
 
 /// The chains for Docker's gateway modes `nat` ([`Inbound::HostPorts`]) and `routed` ([`Inbound::PublishedPorts`]).
-static NAT4: ChainKind =
-    kind("gateway-mode4-nat", |chain| rules(chain, None), |chain| vec![chain.device_element(&TO4)]);
-static NAT6: ChainKind =
-    kind("gateway-mode6-nat", |chain| rules(chain, None), |chain| vec![chain.device_element(&TO6)]);
-static ROUTED4: ChainKind =
-    kind("gateway-mode4-routed", |chain| rules(chain, Some(Family::V4)), |chain| vec![chain.device_element(&TO4)]);
-static ROUTED6: ChainKind =
-    kind("gateway-mode6-routed", |chain| rules(chain, Some(Family::V6)), |chain| vec![chain.device_element(&TO6)]);
+pub(crate) static NAT4: ChainKind =
+    kind("gateway-mode4-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)]);
+pub(crate) static NAT6: ChainKind =
+    kind("gateway-mode6-nat", nat_rules, |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)]);
+pub(crate) static ROUTED4: ChainKind = kind(
+    "gateway-mode4-routed",
+    |chain| routed_rules(chain, Family::V4),
+    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)],
+);
+pub(crate) static ROUTED6: ChainKind = kind(
+    "gateway-mode6-routed",
+    |chain| routed_rules(chain, Family::V6),
+    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
+);
 /// The chains for the gateway mode `nat` with `trustedInterfaces`. Clients on a trusted interface may also connect to a
 /// published port directly at the container's address. The chain's name lists the trusted interfaces.
-static TRUSTED4: ChainKind =
-    kind("gateway-mode4-trusted", |chain| trusted_rules(chain, Family::V4), |chain| vec![chain.device_element(&TO4)]);
-static TRUSTED6: ChainKind =
-    kind("gateway-mode6-trusted", |chain| trusted_rules(chain, Family::V6), |chain| vec![chain.device_element(&TO6)]);
-pub(crate) static KINDS: [&ChainKind; 6] = [&NAT4, &NAT6, &ROUTED4, &ROUTED6, &TRUSTED4, &TRUSTED6];
+pub(crate) static TRUSTED4: ChainKind = kind(
+    "gateway-mode4-trusted",
+    |chain| trusted_rules(chain, Family::V4),
+    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT4)],
+);
+pub(crate) static TRUSTED6: ChainKind = kind(
+    "gateway-mode6-trusted",
+    |chain| trusted_rules(chain, Family::V6),
+    |chain| vec![chain.device_element(&CHAINS_BY_OUTPUT6)],
+);
 
 /// Returns the chain that limits the connections to a bridge. `None` if all are accepted.
 pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[String]) -> Option<SharedChain> {
@@ -66,39 +77,45 @@ pub(crate) fn chain(device: &str, mode: Inbound, family: Family, trusted: &[Stri
     Some(SharedChain::of_device(kind, device).with_arguments(arguments.iter().cloned()))
 }
 
-/// Returns the rules of the mode `nat`, with exceptions for the trusted interfaces (`chain.arguments`) before the final
-/// drop rule.
-fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
-    let from = |interface: &String| {
-        published_ports(family).map(|rule| {
-            let rule = rule.iifname(interface).verdict(Verdict::Return);
-            rule.comment("to a published port at the container's address, from a trusted interface")
-        })
-    };
-    let mut rules = rules(chain, None);
-    let last = rules.len() - 1;
-    rules.splice(last..last, chain.arguments.iter().flat_map(from));
-    rules
+/// Returns the rules of the mode `nat`.
+fn nat_rules(chain: &SharedChain) -> Vec<Rule> {
+    allow_only(common_matches(chain))
 }
 
-/// Returns the rules that filter connections to a bridge. `published` selects the gateway mode:
-///
-/// - `None` selects `nat`.
-/// - `Some(family)` selects `routed`, which also accepts ICMP and direct connections to published container ports.
-fn rules(chain: &SharedChain, published: Option<Family>) -> Vec<Rule> {
-    let mut accepted = vec![
+/// Returns the rules of the mode `nat`, with exceptions for the trusted interfaces (`chain.arguments`).
+fn trusted_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
+    const COMMENT: &str = "to a published port at the container's address, from a trusted interface";
+    let mut allowed = common_matches(chain);
+    for interface in &chain.arguments {
+        allowed.extend(match_published_ports(family).map(|rule| rule.iifname(interface).comment(COMMENT)));
+    }
+    allow_only(allowed)
+}
+
+/// Returns the rules of the mode `routed`, which also allows ICMP and direct connections to published container ports.
+fn routed_rules(chain: &SharedChain, family: Family) -> Vec<Rule> {
+    const ICMP: u8 = 1;
+    const ICMPV6: u8 = 58;
+    let mut allowed = common_matches(chain);
+    allowed.push(Rule::default().l4proto(if family.is_v6() { ICMPV6 } else { ICMP }).comment("ping, and errors"));
+    allowed.extend(
+        match_published_ports(family).map(|rule| rule.comment("to a published port at the container's address")),
+    );
+    allow_only(allowed)
+}
+
+/// Returns rules without verdicts that match the packets which every gateway mode allows.
+fn common_matches(chain: &SharedChain) -> Vec<Rule> {
+    vec![
         Rule::default().iifname(&chain.device).comment("inside of the network"),
         Rule::default().established().comment("answers"),
         Rule::default().redirected().comment("to a published port of the host"),
-    ];
-    if let Some(family) = published {
-        const ICMP: u8 = 1;
-        const ICMPV6: u8 = 58;
-        accepted.push(Rule::default().l4proto(if family.is_v6() { ICMPV6 } else { ICMP }).comment("ping, and errors"));
-        accepted
-            .extend(published_ports(family).map(|rule| rule.comment("to a published port at the container's address")));
-    }
-    let mut rules: Vec<Rule> = accepted.into_iter().map(|rule| rule.verdict(Verdict::Return)).collect();
+    ]
+}
+
+/// Gives each `allowed` rule the verdict `return`, and appends a rule that drops all other packets.
+fn allow_only(allowed: Vec<Rule>) -> Vec<Rule> {
+    let mut rules: Vec<Rule> = allowed.into_iter().map(|rule| rule.verdict(Verdict::Return)).collect();
     rules.push(Rule::default().verdict(Verdict::Drop).comment("other connections from outside"));
     rules
 }

@@ -9,18 +9,20 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps a bridge with an ingress policy to its chain, for packets from the bridge.
-pub(crate) static FROM: Set = map("ingress_from", &[DataType::Ifname]);
+pub(crate) static CHAINS_BY_INPUT: Set = map("ingress_from", &[DataType::Ifname]);
 /// The bridges with an ingress policy.
-static TO: Set = set("ingress_bridges", &[DataType::Ifname]);
+static POLICY_BRIDGES: Set = set("ingress_bridges", &[DataType::Ifname]);
 
 /// The base chain that enforces the key `ingressPolicy`. It is separate from the chain `firewall-forward`, so that
 /// hosts that do not use the key avoid a map look-up for each packet.
 pub(crate) static POLICY_BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &FROM, &TO],
-    open_chains: &[],
+    sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &POLICY_BRIDGES],
+    empty_chains: &[],
     chains: || {
-        let rule = Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from a network with an ingressPolicy");
+        let rule = Rule::default()
+            .lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT)
+            .comment("from a network with an ingressPolicy");
         vec![Chain::with_hook("ingress-policy-forward", Hook::FORWARD, vec![rule])]
     },
 };
@@ -42,12 +44,12 @@ const ISOLATED_KIND: ChainKind = ChainKind {
     scope: Scope::Interface,
     base: &POLICY_BASE,
     rules: |_| vec![drop_to_bridges("to any network with an ingressPolicy, also this one")],
-    elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
+    elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&POLICY_BRIDGES)],
     purpose: "apply the ingress policy",
     conflict: "chain {other} of {networks} applies another policy; \"ingressPolicy\" must be the same for all \
                networks on a bridge, and cannot change while containers are connected",
 };
 
 fn drop_to_bridges(reason: &str) -> Rule {
-    Rule::default().lookup(&[Selector::OIFNAME], &TO).verdict(Verdict::Drop).comment(reason)
+    Rule::default().lookup(&[Selector::OIFNAME], &POLICY_BRIDGES).verdict(Verdict::Drop).comment(reason)
 }

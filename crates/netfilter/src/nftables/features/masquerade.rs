@@ -23,7 +23,7 @@ static SUBNETS6: Set = Set { intervals: true, ..map("ipmasq6", &[DataType::Ifnam
 pub(crate) static BASE: Base = Base {
     table: INET,
     sets: &[&CHAIN_OWNERS, &SUBNETS4, &SUBNETS6],
-    open_chains: &[],
+    empty_chains: &[],
     chains: || {
         let multicast =
             |net| Rule::default().daddr(net).verdict(Verdict::Return).comment("multicast is not masqueraded");
@@ -43,7 +43,7 @@ pub(crate) static SUBNET: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
-        rules(chain, Rule::default().then([Expression::Masquerade]).comment("others see the host's address"))
+        subnet_rules(chain, Rule::default().then([Expression::Masquerade]).comment("others see the host's address"))
     },
     elements,
     purpose: "masquerade",
@@ -58,7 +58,7 @@ pub(crate) static TO_ADDRESS: ChainKind = ChainKind {
         let address = chain.arguments.first().and_then(|text| text.replace('_', ":").parse::<IpAddr>().ok());
         let Some(address) = address else { return Vec::new() };
         let snat = [Expression::Immediate(octets(address)), Expression::Snat { family: Family::of(address) }];
-        rules(chain, Rule::default().then(snat).comment("others see this address"))
+        subnet_rules(chain, Rule::default().then(snat).comment("others see this address"))
     },
     ..SUBNET
 };
@@ -89,7 +89,7 @@ pub(crate) fn chain(device: &str, address: IpNet, outbound: Option<IpAddr>) -> S
 }
 
 /// Returns the rules of a subnet's chain, which apply the rule `source_nat` to packets that leave the subnet.
-fn rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
+fn subnet_rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
     let inside = chain.subnet.map(|subnet| {
         Rule::default().daddr(subnet).verdict(Verdict::Return).comment("containers see each other's addresses")
     });
@@ -97,14 +97,14 @@ fn rules(chain: &SharedChain, source_nat: Rule) -> Vec<Rule> {
 }
 
 /// Whether a chain masquerades a subnet.
-pub(crate) fn is_chain(chain: &SharedChain) -> bool {
+pub(crate) fn is_masquerading_chain(chain: &SharedChain) -> bool {
     std::ptr::eq(chain.kind.base, &BASE)
 }
 
 fn elements(chain: &SharedChain) -> Vec<Element> {
     let jump = chain.subnet.map(|subnet| {
         let set = if subnet.addr().is_ipv6() { &SUBNETS6 } else { &SUBNETS4 };
-        Element { verdict: Some(Verdict::Goto(chain.name())), ..range(set, &chain.device, subnet) }
+        Element { verdict: Some(Verdict::Goto(chain.name())), ..subnet_element(set, &chain.device, subnet) }
     });
     jump.into_iter().chain(filter_element(chain)).collect()
 }
@@ -112,15 +112,15 @@ fn elements(chain: &SharedChain) -> Vec<Element> {
 /// Returns the set element that makes [`forward_filter`] drop invalid packets and clamp the MSS for the chain's subnet.
 pub(crate) fn filter_element(chain: &SharedChain) -> Option<Element> {
     let subnet = chain.subnet?;
-    Some(range(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))
+    Some(subnet_element(forward_filter::masqueraded(Family::of(subnet.addr())), &chain.device, subnet))
 }
 
 /// Returns the range element that covers all addresses of a subnet on an interface.
 ///
 /// `device` may be a wildcard like `veth*`, so the range also spans the first to the last matching interface name.
-fn range(set: &'static Set, device: &str, subnet: IpNet) -> Element {
+fn subnet_element(set: &'static Set, device: &str, subnet: IpNet) -> Element {
     Element {
-        end: Some(Key::default().last_ifname(device).address(subnet.broadcast()).done()),
+        end: Some(Key::default().last_ifname(device).address(subnet.broadcast()).into_bytes()),
         ..Element::new(set, Key::default().first_ifname(device).address(subnet.network()))
     }
 }

@@ -7,16 +7,16 @@ use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Sc
 use crate::wire::{DataType, Hook, Rule, Selector, Set, Verdict};
 
 /// Maps a packet's input bridge to the chain that keeps this overlay's packets out of other overlays.
-static FROM: Set = map("overlay_from", &[DataType::Ifname]);
+static CHAINS_BY_INPUT: Set = map("overlay_from", &[DataType::Ifname]);
 /// The bridges of all overlays.
-static TO: Set = set("overlays", &[DataType::Ifname]);
+static OVERLAY_BRIDGES: Set = set("overlays", &[DataType::Ifname]);
 
 pub(crate) static BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &FROM, &TO],
-    open_chains: &[],
+    sets: &[&CHAIN_OWNERS, &CHAINS_BY_INPUT, &OVERLAY_BRIDGES],
+    empty_chains: &[],
     chains: || {
-        let rules = vec![Rule::default().lookup(&[Selector::IIFNAME], &FROM).comment("from an overlay")];
+        let rules = vec![Rule::default().lookup(&[Selector::IIFNAME], &CHAINS_BY_INPUT).comment("from an overlay")];
         vec![Chain::with_hook("overlays-forward", Hook::FORWARD, rules)]
     },
 };
@@ -29,10 +29,13 @@ pub(crate) static OVERLAY: ChainKind = ChainKind {
     rules: |chain| {
         vec![
             Rule::default().oifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
-            Rule::default().lookup(&[Selector::OIFNAME], &TO).verdict(Verdict::Drop).comment("to another overlay"),
+            Rule::default()
+                .lookup(&[Selector::OIFNAME], &OVERLAY_BRIDGES)
+                .verdict(Verdict::Drop)
+                .comment("to another overlay"),
         ]
     },
-    elements: |chain| vec![chain.device_element(&FROM), chain.device_element(&TO)],
+    elements: |chain| vec![chain.device_element(&CHAINS_BY_INPUT), chain.device_element(&OVERLAY_BRIDGES)],
     purpose: "separate {device} from other overlays",
     conflict: "the nftables map `overlay_from` sends this bridge's packets to the wrong chain ({other}, used by \
                {networks}); run `nft delete element inet cnm overlay_from { BRIDGE }` and try again: cnm then adds \

@@ -9,7 +9,7 @@ use crate::wire::{Hook, Operator, Rule, Selector, Verdict};
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[],
-    open_chains: &[],
+    empty_chains: &[],
     chains: || {
         const IPV6: [u8; 2] = [0x86, 0xdd];
         const ICMPV6: u8 = 58;

@@ -1,8 +1,8 @@
 //! Drops frames with a forged source MAC address: `macspoofchk` ([`Intent::SpoofCheck`](model::Intent)).
 //!
 //! ADD puts the container's bridge port (the host's end of its veth pair) into two sets. The first rule lets a frame
-//! pass if its port and source address are in `SOURCES`. The second rule drops all other frames from the ports in
-//! `PORTS`. Each element's comment names the attachment (`owner`), so that DEL and GC find the element.
+//! pass if its port and source address are in `ALLOWED_SOURCES`. The second rule drops all other frames from the ports
+//! in `CHECKED_PORTS`. Each element's comment names the attachment (`owner`), so that DEL and GC find the element.
 
 use model::{Mac, Owner};
 
@@ -10,29 +10,29 @@ use crate::nftables::definition::{BRIDGE, Base, Chain};
 use crate::wire::{DataType, Element, Hook, Key, Rule, Selector, Set, Value, Verdict};
 
 /// Bridge port and the only source address that it may use.
-static SOURCES: Set = bridge_set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]);
+static ALLOWED_SOURCES: Set = bridge_set("macspoofchk_sources", &[DataType::Ifname, DataType::Ether]);
 /// Bridge ports that are checked.
-static PORTS: Set = bridge_set("macspoofchk_ports", &[DataType::Ifname]);
+static CHECKED_PORTS: Set = bridge_set("macspoofchk_ports", &[DataType::Ifname]);
 
 const fn bridge_set(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { table: BRIDGE, name, key, value: Value::None, intervals: false, anonymous: 0 }
+    Set { table: BRIDGE, name, key, value: Value::None, intervals: false, anonymous_id: 0 }
 }
 
 /// The two sets of `macspoofchk`. Each element belongs to one attachment, and is deleted with that attachment.
-pub(crate) const SETS: [&Set; 2] = [&SOURCES, &PORTS];
+pub(crate) const SETS: [&Set; 2] = [&ALLOWED_SOURCES, &CHECKED_PORTS];
 
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &SETS,
-    open_chains: &[],
+    empty_chains: &[],
     chains: || {
         let rules = vec![
             Rule::default()
-                .lookup(&[Selector::IIFNAME, Selector::ETHER_SADDR], &SOURCES)
+                .lookup(&[Selector::IIFNAME, Selector::ETHER_SADDR], &ALLOWED_SOURCES)
                 .verdict(Verdict::Return)
                 .comment("the container's own MAC address"),
             Rule::default()
-                .lookup(&[Selector::IIFNAME], &PORTS)
+                .lookup(&[Selector::IIFNAME], &CHECKED_PORTS)
                 .verdict(Verdict::Drop)
                 .comment("macspoofchk: other MAC addresses"),
         ];
@@ -42,10 +42,10 @@ pub(crate) static BASE: Base = Base {
 
 pub(crate) fn elements(owner: &Owner, port: &str, mac: Mac) -> [Element; 2] {
     let source = Key::default().ifname(port).bytes(&mac.0);
-    [Element { comment: owner.comment(), ..Element::new(&SOURCES, source) }, port_element(owner, port)]
+    [Element { comment: owner.comment(), ..Element::new(&ALLOWED_SOURCES, source) }, port_element(owner, port)]
 }
 
 /// Returns the element that enables the check for a bridge port. It does not depend on the MAC address.
 pub(crate) fn port_element(owner: &Owner, port: &str) -> Element {
-    Element { comment: owner.comment(), ..Element::new(&PORTS, Key::default().ifname(port)) }
+    Element { comment: owner.comment(), ..Element::new(&CHECKED_PORTS, Key::default().ifname(port)) }
 }

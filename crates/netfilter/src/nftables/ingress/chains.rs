@@ -15,7 +15,7 @@ use model::{Family, Protocol};
 
 use crate::nftables::definition::{INET, set};
 use crate::nftables::ingress::targets::IngressPorts;
-use crate::nftables::port_maps::keep_loopback;
+use crate::nftables::port_maps::loopback_exemption;
 use crate::wire::{
     ANONYMOUS, DataType, Element, Expression, FIRST_REGISTER, Key, Rule, Selector, Set, Step, Value, register,
 };
@@ -110,9 +110,8 @@ impl PortChain<'_> {
         elements.collect()
     }
 
-    /// Returns the steps that create the chain or replace its rules. `sets` is the counter for the ids of anonymous
-    /// sets.
-    pub(super) fn write(&self, sets: &mut u32) -> Vec<Step> {
+    /// Returns the steps that create the chain or replace its rules. Advances `last_set_id` for each anonymous set.
+    pub(super) fn plan_rules(&self, last_set_id: &mut u32) -> Vec<Step> {
         let name = self.name();
         let mut steps = vec![Step::EnsureChain(INET, name.clone()), Step::FlushChain(INET, name.clone())];
         for family in Family::BOTH {
@@ -124,17 +123,17 @@ impl PortChain<'_> {
 
             // Let the counter wrap around, because `targets_set` leaks memory for each distinct id. The ids of
             // anonymous sets must be unique only within a transaction.
-            *sets = *sets % TRANSACTION_STEPS as u32 + 1;
-            let set = targets_set(family, self.is_range(), *sets);
-            // `keep_loopback` exempts loopback addresses other than 127.0.0.1, such as 127.0.0.53, from the DNAT.
-            steps.extend([Step::AddRule(INET, name.clone(), keep_loopback(family)), Step::AddSet(set)]);
+            *last_set_id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
+            let set = targets_set(family, self.is_range(), *last_set_id);
+            steps.extend([Step::AddRule(INET, name.clone(), loopback_exemption(family)), Step::AddSet(set)]);
 
             // The rule selects a container by `jhash … mod <slots>`, and the kernel requires a modulus of at least 2.
             // A port with only one container therefore gets two slots that both lead to that container.
             let slots = targets.len().max(2) as u32;
             steps.extend(targets.iter().cycle().zip(0..slots).map(|(target, slot)| {
                 let address = Key::default().address(target.ip());
-                let data = if self.is_range() { address } else { address.bytes(&target.port().to_be_bytes()) }.done();
+                let data =
+                    if self.is_range() { address } else { address.bytes(&target.port().to_be_bytes()) }.into_bytes();
                 Step::AddElement(Element { data, ..Element::new(set, Key::default().bytes(&slot.to_ne_bytes())) })
             }));
             steps.push(Step::AddRule(INET, name.clone(), self.rule(family, set, slots)));
@@ -162,9 +161,9 @@ impl PortChain<'_> {
     }
 }
 
-/// Returns the definition of an anonymous map from hash values to containers. `number` is the map's id within its
+/// Returns the definition of an anonymous map from hash values to containers. `id` is the map's id within its
 /// transaction. For a port range, the map holds only addresses, without ports.
-fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
+fn targets_set(family: Family, is_range: bool, id: u32) -> &'static Set {
     // An `Element` refers to its set by a `&'static Set`, so a set that is defined at run time must be leaked. Cache
     // the definitions, so that each is leaked only once.
     static ALL: Mutex<BTreeMap<(Family, bool, u32), &'static Set>> = Mutex::new(BTreeMap::new());
@@ -172,7 +171,7 @@ fn targets_set(family: Family, is_range: bool, number: u32) -> &'static Set {
         if family.is_v6() { &[DataType::Ipv6, DataType::Port] } else { &[DataType::Ipv4, DataType::Port] };
     let value = Value::Data(if is_range { &value[..1] } else { value });
     let set =
-        Set { table: INET, name: ANONYMOUS, key: &[DataType::Integer], value, intervals: false, anonymous: number };
+        Set { table: INET, name: ANONYMOUS, key: &[DataType::Integer], value, intervals: false, anonymous_id: id };
     let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
-    all.entry((family, is_range, number)).or_insert_with(|| Box::leak(Box::new(set)))
+    all.entry((family, is_range, id)).or_insert_with(|| Box::leak(Box::new(set)))
 }

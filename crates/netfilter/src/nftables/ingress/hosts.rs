@@ -28,13 +28,13 @@ static HOSTS4: Set = hosts("ingress_hosts4", &[DataType::Group, DataType::Ipv4])
 static HOSTS6: Set = hosts("ingress_hosts6", &[DataType::Group, DataType::Ipv6]);
 
 const fn hosts(name: &'static str, key: &'static [DataType]) -> Set {
-    Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous: 0 }
+    Set { table: BRIDGE, name, key, value: Value::Data(&[DataType::Ether]), intervals: true, anonymous_id: 0 }
 }
 
 pub(crate) static BASE: Base = Base {
     table: BRIDGE,
     sets: &[&HOSTS4, &HOSTS6],
-    open_chains: &[],
+    empty_chains: &[],
     chains: || {
         let rules = vec![rule(Family::V4), rule(Family::V6)];
         vec![Chain { table: BRIDGE, ..Chain::with_hook("ingress-hosts-prerouting", Hook::RAW, rules) }]
@@ -78,7 +78,7 @@ impl IngressHost {
     fn element(&self) -> Element {
         let set = if self.addresses.addr().is_ipv6() { &HOSTS6 } else { &HOSTS4 };
         let key = |address| Key::default().bytes(&self.group.to_be_bytes()).address(address);
-        let end = Some(key(self.addresses.broadcast()).done());
+        let end = Some(key(self.addresses.broadcast()).into_bytes());
         Element { end, data: self.mac.0.to_vec(), ..Element::new(set, key(self.addresses.network())) }
     }
 }

@@ -19,23 +19,23 @@ pub(crate) mod targets;
 use model::{Family, KernelError, ingress_addresses};
 
 use crate::nftables::definition::{Base, CHAIN_OWNERS, Chain, ChainKind, INET, Scope, SharedChain, map, set};
-use crate::nftables::port_maps::{CONDITIONAL, TO_HOST};
+use crate::nftables::port_maps::{CONDITIONAL_CHAIN, TO_HOST_LABEL};
 use crate::wire::{DataType, Hook, HookPoint, Nft, Rule, Selector, Set, Value, Verdict};
 
 /// Maps an overlay's bridge to the chain that filters packets to ingress addresses.
-static TO4: Set = map("ingress_addresses4", &[DataType::Ifname]);
-static TO6: Set = map("ingress_addresses6", &[DataType::Ifname]);
+static CHAINS_BY_OUTPUT4: Set = map("ingress_addresses4", &[DataType::Ifname]);
+static CHAINS_BY_OUTPUT6: Set = map("ingress_addresses6", &[DataType::Ifname]);
 
 pub(super) static BASE: Base = Base {
     table: INET,
-    sets: &[&CHAIN_OWNERS, &TO4, &TO6],
-    open_chains: &[],
+    sets: &[&CHAIN_OWNERS, &CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6],
+    empty_chains: &[],
     chains: || {
         let rule = |(family, map)| {
             let rule = Rule::default().daddr(ingress_addresses(family)).lookup(&[Selector::OIFNAME], map);
             rule.comment("to an overlay with ingress")
         };
-        let rules = [(Family::V4, &TO4), (Family::V6, &TO6)].map(rule).into();
+        let rules = [(Family::V4, &CHAINS_BY_OUTPUT4), (Family::V6, &CHAINS_BY_OUTPUT6)].map(rule).into();
         vec![Chain::with_hook("ingress-addresses-forward", Hook::FORWARD, rules)]
     },
 };
@@ -48,13 +48,13 @@ static LOCAL_PORTS: Set = set("ingress_local_ports", &[DataType::Protocol, DataT
 pub(super) static LOCAL_PORTS_BASE: Base = Base {
     table: INET,
     sets: &[&LOCAL_PORTS],
-    open_chains: &[CONDITIONAL],
+    empty_chains: &[CONDITIONAL_CHAIN],
     chains: || {
         let chain = |name, point| {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &LOCAL_PORTS).daddr_local();
-            // The chain `CONDITIONAL` has the rule that looks up ingress ports. The conntrack label `TO_HOST` tells the
-            // hairpin NAT rules that the client has connected to an address of the host.
-            let rule = rule.set_label(TO_HOST).verdict(Verdict::Jump(CONDITIONAL.into()));
+            // The chain `CONDITIONAL_CHAIN` has the rule that looks up ingress ports. The conntrack label
+            // `TO_HOST_LABEL` tells the hairpin NAT rules that the client has connected to an address of the host.
+            let rule = rule.set_label(TO_HOST_LABEL).verdict(Verdict::Jump(CONDITIONAL_CHAIN.into()));
             let rule = rule.comment("before the container runtime's own rule for the port");
             // iptables does DNAT at priority -100.
             Chain::with_hook(name, Hook::nat(point, -101), vec![rule])
@@ -83,14 +83,13 @@ const fn retried(name: &'static str, key: &'static [DataType]) -> Set {
 static RETRY_BASE: Base = Base {
     table: INET,
     sets: &[&RETRY_PORTS, &RETRIED4, &RETRIED6],
-    open_chains: &[],
+    empty_chains: &[],
     chains: || {
         let rule = |(family, retried)| {
             // Match every connection with DNAT, not only cnm's: until `overlay-agent` learns of a new container,
             // Docker's own DNAT rule redirects the port.
             let refused = Rule::default().refusal().redirected().lookup(&[Selector::CT_ORIGINAL_DPORT], &RETRY_PORTS);
-            // `once` matches only if the client is not in the set `retried` yet, and adds the client to it.
-            let first = refused.family(family).once(&[Selector::daddr(family), Selector::DPORT], retried);
+            let first = refused.family(family).once_per_key(&[Selector::daddr(family), Selector::DPORT], retried);
             first.verdict(Verdict::Drop).comment("the client tries again, and gets a container that listens")
         };
         let rules = [(Family::V4, &RETRIED4), (Family::V6, &RETRIED6)].map(rule).into();
@@ -105,16 +104,18 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
     scope: Scope::Subnet,
     base: &BASE,
     rules: |chain| {
-        let others = chain.subnet.map(|subnet| Rule::default().daddr(subnet)).unwrap_or_default();
+        let to_ingress_address = chain.subnet.map(|subnet| Rule::default().daddr(subnet)).unwrap_or_default();
         vec![
             Rule::default().iifname(&chain.device).verdict(Verdict::Return).comment("inside of the overlay"),
             Rule::default().redirected().verdict(Verdict::Return).comment("to a published port of the host"),
-            others.verdict(Verdict::Drop).comment("other machines would reach ports that are not published"),
+            to_ingress_address
+                .verdict(Verdict::Drop)
+                .comment("other machines would reach ports that are not published"),
         ]
     },
     elements: |chain| {
         let is_v6 = chain.subnet.is_some_and(|subnet| subnet.addr().is_ipv6());
-        vec![chain.device_element(if is_v6 { &TO6 } else { &TO4 })]
+        vec![chain.device_element(if is_v6 { &CHAINS_BY_OUTPUT6 } else { &CHAINS_BY_OUTPUT4 })]
     },
     purpose: "publish the ports of {device} on all hosts",
     conflict: "map `ingress_addresses4` or `ingress_addresses6` already sends this bridge's packets to chain {other} \
@@ -124,7 +125,7 @@ pub(super) static ADDRESSES: ChainKind = ChainKind {
 
 /// Whether the host has an overlay with `ingress`.
 pub(crate) fn has_overlay(nft: &mut Nft) -> Result<bool, KernelError> {
-    Ok(!nft.elements(&[&TO4, &TO6])?.is_empty())
+    Ok(!nft.elements(&[&CHAINS_BY_OUTPUT4, &CHAINS_BY_OUTPUT6])?.is_empty())
 }
 
 /// Returns the chain that blocks direct access from outside to the ingress addresses behind the bridge `device`. These

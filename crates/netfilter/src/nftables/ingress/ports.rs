@@ -20,8 +20,8 @@ use crate::nftables::definition::{INET, map};
 use crate::nftables::ingress::chains::{PortChain, TARGET_PORTS, TRANSACTION_STEPS, port_chains, port_key};
 use crate::nftables::ingress::targets::IngressPorts;
 use crate::nftables::ingress::{LOCAL_PORTS, LOCAL_PORTS_BASE, RETRY_BASE, RETRY_PORTS};
-use crate::nftables::port_maps::{self, CONDITIONAL, maps};
-use crate::nftables::required::Required;
+use crate::nftables::port_maps::{self, CONDITIONAL_CHAIN, maps};
+use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::look_up;
 use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Step, Verdict};
 
@@ -29,7 +29,7 @@ use crate::wire::{DataType, Element, Key, Nft, Request, Rule, Selector, Set, Ste
 static PORTS: Set = map("ingress_ports", &[DataType::Protocol, DataType::Port]);
 const COMMENT: &str = "ports that all hosts of an overlay publish";
 /// How often the changes are planned again if another program has changed the same objects.
-const RACES: usize = 3;
+const MAX_RACE_RETRIES: usize = 3;
 
 /// A group of nftables operations that must be committed in the same transaction.
 type Change = Vec<Step>;
@@ -48,18 +48,18 @@ pub(crate) fn set(
         return Ok(written);
     }
 
-    let known = port_chains(earlier);
+    let earlier_chains = port_chains(earlier);
     let chains = port_chains(wanted);
     let mut races = 0;
     loop {
         create_bases(nft)?;
         // Add new elements before the rules that need them, and delete stale elements last.
         let (mut changes, stale) = plan_elements(nft, required_elements(wanted, &chains))?;
-        changes.extend(plan_chains(nft, &known, &chains, &mut written)?);
+        changes.extend(plan_chains(nft, &earlier_chains, &chains, &mut written)?);
         changes.extend(stale);
 
         match commit(nft, changes) {
-            Err(error) if matches!(error.errno, ENOENT | EBUSY | EEXIST) && races < RACES => races += 1,
+            Err(error) if matches!(error.errno, ENOENT | EBUSY | EEXIST) && races < MAX_RACE_RETRIES => races += 1,
             result => return result.map(|()| written),
         }
     }
@@ -75,15 +75,15 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<(Protocol, u16)>, KernelError> {
 /// A `Base` is the part of a firewall feature that exists once per host: sets, and the chains that look packets up in
 /// these sets.
 fn create_bases(nft: &mut Nft) -> Result<(), KernelError> {
-    let required = Required::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
+    let required = RequiredObjects::of_bases(&[&port_maps::BASE, &LOCAL_PORTS_BASE, &RETRY_BASE]);
     nft.transact(|nft| {
         let snapshot = look_up(nft, &required, &[])?;
         let mut steps = snapshot.create_chains(nft)?;
-        if !nft.rules(INET, CONDITIONAL)?.iter().any(|rule| rule.comment == COMMENT) {
+        if !nft.rules(INET, CONDITIONAL_CHAIN)?.iter().any(|rule| rule.comment == COMMENT) {
             let rule = Rule::default().lookup(&[Selector::L4PROTO, Selector::DPORT], &PORTS).comment(COMMENT);
             // Add the rule at the end of the chain. The chain also has the rules for ports that `portmap` restricts
             // with `conditionsV4` or `conditionsV6`. These rules are more specific, and must match first.
-            steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL.into(), rule)]);
+            steps.extend([Step::AddSet(&PORTS), Step::AddRule(INET, CONDITIONAL_CHAIN.into(), rule)]);
         }
         Ok((Some(snapshot.generation), steps))
     })
@@ -104,31 +104,30 @@ fn commit(nft: &mut Nft, changes: Vec<Change>) -> Result<(), KernelError> {
 /// Plans the changes that create the `wanted` load-balancing chains, point the map [`PORTS`] at them, and delete stale
 /// chains. Adds each port whose rules change to `written`.
 ///
-/// `known` is the previous call's `wanted`. A chain that is the same in both is rewritten only if it has lost its
-/// rules.
+/// `earlier_chains` is the previous call's `wanted`. A chain that is the same in both is rewritten only if it has lost
+/// its rules.
 ///
 /// A chain is created together with the first map element that jumps to it, and deleted with the last. So reading
 /// [`PORTS`] finds all existing chains.
 fn plan_chains(
     nft: &mut Nft,
-    known: &BTreeMap<String, PortChain<'_>>,
+    earlier_chains: &BTreeMap<String, PortChain<'_>>,
     wanted: &BTreeMap<String, PortChain<'_>>,
     written: &mut BTreeSet<(Protocol, u16)>,
 ) -> Result<Vec<Change>, KernelError> {
     let replies = nft.ask(&wanted.keys().map(|name| Request::Chain(INET, name)).collect::<Vec<_>>())?.replies;
     let mut existing: BTreeMap<Vec<u8>, Element> =
         nft.elements(&[&PORTS])?.into_iter().map(|element| (element.key.clone(), element)).collect();
-    let mut jumps = Jumps::count(existing.values(), wanted);
+    let mut jumps = JumpCounts::count(existing.values(), wanted);
 
     let mut changes = Vec::new();
-    // The counter for the ids of the anonymous sets in the chains' rules.
-    let mut sets = 0;
+    let mut last_set_id = 0;
     for ((name, chain), reply) in wanted.iter().zip(replies) {
-        // `uses` counts the chain's rules plus the jumps to the chain.
-        let has_rules = reply.chain().is_some_and(|state| state.uses > jumps.before(name));
+        // The use count is the chain's rules plus the jumps to the chain.
+        let has_rules = reply.chain().is_some_and(|state| state.use_count > jumps.count_to_wanted(name));
         let mut change = Change::new();
-        if !has_rules || known.get(name) != Some(chain) {
-            change = chain.write(&mut sets);
+        if !has_rules || earlier_chains.get(name) != Some(chain) {
+            change = chain.plan_rules(&mut last_set_id);
             written.extend(chain.host_ports());
         }
 
@@ -151,12 +150,12 @@ fn plan_chains(
 }
 
 /// How many elements of [`PORTS`] jump to each chain.
-struct Jumps {
+struct JumpCounts {
     to_wanted: HashMap<String, u32>,
     to_stale: HashMap<String, u32>,
 }
 
-impl Jumps {
+impl JumpCounts {
     fn count<'a>(elements: impl Iterator<Item = &'a Element>, wanted: &BTreeMap<String, PortChain<'_>>) -> Self {
         let mut to_wanted = HashMap::new();
         let mut to_stale = HashMap::new();
@@ -169,7 +168,7 @@ impl Jumps {
 
     /// For a `chain` that is still wanted, returns how many elements of the map `PORTS` jump to it before the planned
     /// changes. Returns 0 for any other chain.
-    fn before(&self, chain: &str) -> u32 {
+    fn count_to_wanted(&self, chain: &str) -> u32 {
         self.to_wanted.get(chain).copied().unwrap_or_default()
     }
 
@@ -224,16 +223,16 @@ fn required_elements(ports: &IngressPorts, chains: &BTreeMap<String, PortChain<'
 /// Returns two lists of changes: the first adds or replaces the `required` elements, and the second deletes stale
 /// elements.
 fn plan_elements(nft: &mut Nft, required: Vec<Element>) -> Result<(Vec<Change>, Vec<Change>), KernelError> {
-    let place = |element: Element| ((element.set.name, element.key.clone()), element);
+    let with_identity = |element: Element| ((element.set.name, element.key.clone()), element);
     let hairpins = nft.elements(&Family::BOTH.map(|family| &maps(family).hairpins))?.into_iter().filter(is_remote);
     let mut existing: HashMap<_, Element> =
-        hairpins.chain(nft.elements(&[&LOCAL_PORTS, &RETRY_PORTS, &TARGET_PORTS])?).map(place).collect();
+        hairpins.chain(nft.elements(&[&LOCAL_PORTS, &RETRY_PORTS, &TARGET_PORTS])?).map(with_identity).collect();
 
     // Remove duplicate elements, which arise if several host ports lead to the same container port.
-    let required: HashMap<_, Element> = required.into_iter().map(place).collect();
+    let required: HashMap<_, Element> = required.into_iter().map(with_identity).collect();
     let mut new = Vec::new();
-    for (place, element) in required {
-        match existing.remove(&place) {
+    for (identity, element) in required {
+        match existing.remove(&identity) {
             Some(old) if old.data == element.data => {}
             old => new.push(old.map(Step::DeleteElement).into_iter().chain([Step::AddElement(element)]).collect()),
         }

@@ -10,7 +10,7 @@
 use model::{Family, KernelError, Owner, OwnerTag, Publication};
 
 use crate::nftables::definition::INET;
-use crate::nftables::port_maps::CONDITIONAL;
+use crate::nftables::port_maps::CONDITIONAL_CHAIN;
 use crate::wire::{Nft, Request, Step};
 use system::programs;
 
@@ -19,13 +19,14 @@ pub(super) fn chain_name(tag: &OwnerTag) -> String {
     format!("published-{tag}")
 }
 
-fn conditional<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication> {
+fn with_conditions<'a>(publications: &[&'a Publication]) -> Vec<&'a Publication> {
     publications.iter().copied().filter(|publication| !publication.conditions.is_empty()).collect()
 }
 
-/// Publishes the ports that portmap's `conditionsV4` or `conditionsV6` restrict. The chain [`CONDITIONAL`] must exist.
+/// Publishes the ports that portmap's `conditionsV4` or `conditionsV6` restrict. The chain [`CONDITIONAL_CHAIN`] must
+/// exist.
 pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<(), KernelError> {
-    let publications = conditional(publications);
+    let publications = with_conditions(publications);
     if publications.is_empty() {
         return Ok(());
     }
@@ -34,10 +35,10 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     let mut script = format!("add chain {chain}\nflush chain {chain}\n");
     // Delete the jumps of an earlier ADD, so that they are not duplicated.
     for handle in jump_handles(nft, &owner.tag())? {
-        script.push_str(&format!("delete rule inet cnm {CONDITIONAL} handle {handle}\n"));
+        script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {handle}\n"));
     }
     for publication in publications {
-        script.push_str(&rules(owner, publication));
+        script.push_str(&rules_script(owner, publication));
     }
 
     let result = programs::find("nft", "nftables").and_then(|nft| programs::run(&nft, &["-f", "-"], &script));
@@ -51,20 +52,22 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
     })
 }
 
-fn rules(owner: &Owner, publication: &Publication) -> String {
+/// Returns the nft commands that add the DNAT rules for one container address, and the conditional jump to them.
+fn rules_script(owner: &Owner, publication: &Publication) -> String {
     let target = publication.target.addr();
     let chain = chain_name(&owner.tag());
     let family = Family::of(target);
-    let (word, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
+    let (ip_keyword, nfproto) = if family.is_v6() { ("ip6", "ipv6") } else { ("ip", "ipv4") };
 
     let mut text = String::new();
     for port in publication.ports.iter().filter(|port| port.is_of(family)) {
-        let host = port.address().map(|host| format!("{word} daddr {host} ")).unwrap_or_default();
-        let to = std::net::SocketAddr::new(target, port.target_port);
+        let host = port.address().map(|host| format!("{ip_keyword} daddr {host} ")).unwrap_or_default();
+        let destination = std::net::SocketAddr::new(target, port.target_port);
         let protocol = port.protocol;
         let number = port.port;
         text.push_str(&format!(
-            "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {number} dnat {word} to {to}\n"
+            "add rule inet cnm {chain} meta nfproto {nfproto} {host}{protocol} dport {number} \
+             dnat {ip_keyword} to {destination}\n"
         ));
     }
 
@@ -72,14 +75,14 @@ fn rules(owner: &Owner, publication: &Publication) -> String {
     let conditions = publication.conditions.join(" ").replace(['\n', '\r', ';'], " ");
     let comment = owner.comment();
     text.push_str(&format!(
-        "add rule inet cnm {CONDITIONAL} meta nfproto {nfproto} {conditions} jump {chain} comment \"{comment}\"\n"
+        "add rule inet cnm {CONDITIONAL_CHAIN} meta nfproto {nfproto} {conditions} jump {chain} comment \"{comment}\"\n"
     ));
     text
 }
 
 /// Returns the handles of the rules that jump to the chain with an attachment's DNAT rules.
 fn jump_handles(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<u64>, KernelError> {
-    let rules = nft.rules(INET, CONDITIONAL)?.into_iter();
+    let rules = nft.rules(INET, CONDITIONAL_CHAIN)?.into_iter();
     Ok(rules.filter(|rule| OwnerTag::read(&rule.comment).as_ref() == Some(tag)).map(|rule| rule.handle).collect())
 }
 
@@ -92,7 +95,8 @@ pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
             return Ok((None, Vec::new()));
         }
         let handles = jump_handles(nft, tag)?.into_iter();
-        let mut steps: Vec<Step> = handles.map(|handle| Step::DeleteRule(INET, CONDITIONAL.into(), handle)).collect();
+        let mut steps: Vec<Step> =
+            handles.map(|handle| Step::DeleteRule(INET, CONDITIONAL_CHAIN.into(), handle)).collect();
         steps.push(Step::DeleteChain(INET, chain.clone()));
         Ok((Some(view.generation), steps))
     })
@@ -101,13 +105,13 @@ pub(super) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<(), KernelError> {
 /// Checks the rules of an attachment's ports that are published with `conditionsV4` or `conditionsV6`. Returns a
 /// message if a DNAT rule, or a jump to the DNAT rules, is missing.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
-    let publications = conditional(publications);
+    let publications = with_conditions(publications);
     let chain = chain_name(&owner.tag());
     if publications.is_empty() {
         return Ok(Vec::new());
     }
     if publications.len() > jump_handles(nft, &owner.tag())?.len() {
-        return Ok(vec![format!("a rule of chain {CONDITIONAL} of {INET} that jumps to {chain} is missing")]);
+        return Ok(vec![format!("a rule of chain {CONDITIONAL_CHAIN} of {INET} that jumps to {chain} is missing")]);
     }
     let ports = publications.iter().flat_map(|publication| {
         let family = Family::of(publication.target.addr());

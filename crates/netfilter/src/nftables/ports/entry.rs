@@ -13,13 +13,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use model::{Family, Hairpin, Owner, OwnerTag, Protocol, Publication, PublishedPort};
 
-use crate::nftables::definition::marks;
+use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Key};
 
 /// Encodes a list index as the last field of a map key. A map stores a list as one element per index.
-fn number(index: usize) -> [u8; 4] {
+fn encode_index(index: usize) -> [u8; 4] {
     u32::try_from(index).unwrap_or(u32::MAX).to_ne_bytes()
 }
 
@@ -31,7 +31,10 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
 /// Returns the key in `published4` or `published6` for a host port. Several attachments may publish the same port, and
 /// `index` selects one of them.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
-    Element::new(&maps(port.family).published, add_port(Key::default(), port.protocol, port.port).bytes(&number(index)))
+    Element::new(
+        &maps(port.family).published,
+        add_port(Key::default(), port.protocol, port.port).bytes(&encode_index(index)),
+    )
 }
 
 /// Consecutive host ports that an attachment has published: one element of the map `publishers`.
@@ -67,28 +70,33 @@ impl PortRange {
     /// Returns a key in the nftables map `publishers`, which lists each attachment's port ranges. `index` is a position
     /// in the list of the attachment `tag`.
     pub(super) fn slot(tag: &OwnerTag, index: usize) -> Element {
-        // `tag` is a pair of hexadecimal hashes that identifies the attachment. `marks` packs them into 32-bit fields.
-        Element::new(&PUBLISHERS, marks(&format!("{}{}", tag.network, tag.endpoint)).bytes(&number(index)))
+        // `tag` is a pair of hexadecimal hashes that identifies the attachment. `hash_to_key` packs them into 32-bit
+        // fields.
+        Element::new(&PUBLISHERS, hash_to_key(&format!("{}{}", tag.network, tag.endpoint)).bytes(&encode_index(index)))
     }
 
     /// Encodes the port range as the attachment's element number `index` in the map `publishers`. The value begins with
     /// a 32-bit field: the IP version in the low half, and the number of ports minus one in the high half.
     pub(super) fn element(&self, tag: &OwnerTag, index: usize) -> Element {
         let HostPort { family, protocol, port } = self.first;
-        let mark = u32::from(self.last - port) << 16 | if family.is_v6() { 6 } else { 4 };
-        let data = add_port(Key::default().bytes(&mark.to_ne_bytes()), protocol, port);
-        Element { data: data.done(), ..Self::slot(tag, index) }
+        let count_and_version = u32::from(self.last - port) << 16 | if family.is_v6() { 6 } else { 4 };
+        let data = add_port(Key::default().bytes(&count_and_version.to_ne_bytes()), protocol, port);
+        Element { data: data.into_bytes(), ..Self::slot(tag, index) }
     }
 
     /// Parses an element of `publishers`.
     pub(super) fn read(element: &Element) -> Option<Self> {
         // nftables pads each field to 4 bytes, so the protocol is at offset 4 and the port at offset 8.
-        let mark = u32::from_ne_bytes(element.data.get(..4)?.try_into().ok()?);
+        let count_and_version = u32::from_ne_bytes(element.data.get(..4)?.try_into().ok()?);
         let protocol = Protocol::of_number(*element.data.get(4)?)?;
         let port = u16::from_be_bytes(element.data.get(8..10)?.try_into().ok()?);
-        let last = port.checked_add(u16::try_from(mark >> 16).ok()?)?;
+        let last = port.checked_add(u16::try_from(count_and_version >> 16).ok()?)?;
         Some(Self {
-            first: HostPort { family: if mark & 0xffff == 6 { Family::V6 } else { Family::V4 }, protocol, port },
+            first: HostPort {
+                family: if count_and_version & 0xffff == 6 { Family::V6 } else { Family::V4 },
+                protocol,
+                port,
+            },
             last,
         })
     }
@@ -125,11 +133,11 @@ pub(super) struct Entry {
 }
 
 /// The bit that stores `Entry::conditional` in the flags field of a `published4` or `published6` element.
-const CONDITIONAL: u32 = 0x100;
+const CONDITIONAL_FLAG: u32 = 0x100;
 /// The flag bit that is set if the container has no default route in the network through which the port is published.
-const NO_DEFAULT_ROUTE: u32 = 0x200;
+const NO_DEFAULT_ROUTE_FLAG: u32 = 0x200;
 /// The flag bit that is set for an ingress port, which all hosts of the overlay publish.
-const INGRESS: u32 = 0x400;
+const INGRESS_FLAG: u32 = 0x400;
 
 impl Entry {
     /// Returns one entry for each port that an attachment publishes, per address family.
@@ -221,13 +229,13 @@ impl Entry {
             Hairpin::All => 2,
         };
         let flags = masquerade
-            | if self.conditional { CONDITIONAL } else { 0 }
-            | if self.has_default_route { 0 } else { NO_DEFAULT_ROUTE }
-            | if self.ingress { INGRESS } else { 0 };
+            | if self.conditional { CONDITIONAL_FLAG } else { 0 }
+            | if self.has_default_route { 0 } else { NO_DEFAULT_ROUTE_FLAG }
+            | if self.ingress { INGRESS_FLAG } else { 0 };
 
         let data = Key::default().address(self.host.unwrap_or(unspecified)).address(self.target);
         let data = data.bytes(&self.target_port.to_be_bytes()).ifname(&self.device).bytes(&flags.to_ne_bytes());
-        Element { data: data.done(), comment: self.comment.clone(), ..slot(self.host_port, index) }
+        Element { data: data.into_bytes(), comment: self.comment.clone(), ..slot(self.host_port, index) }
     }
 
     /// Parses the value of an element of `published4` or `published6`.
@@ -241,14 +249,14 @@ impl Entry {
 
         Some(Self {
             host_port,
-            host: address(host).filter(|host| !host.is_unspecified()),
-            target: address(target)?,
+            host: parse_address(host).filter(|host| !host.is_unspecified()),
+            target: parse_address(target)?,
             target_port: u16::from_be_bytes([port[0], port[1]]),
             device: netlink::read_text(device),
-            conditional: flags & CONDITIONAL != 0,
-            has_default_route: flags & NO_DEFAULT_ROUTE == 0,
-            ingress: flags & INGRESS != 0,
-            masquerade: match flags & !(CONDITIONAL | NO_DEFAULT_ROUTE | INGRESS) {
+            conditional: flags & CONDITIONAL_FLAG != 0,
+            has_default_route: flags & NO_DEFAULT_ROUTE_FLAG == 0,
+            ingress: flags & INGRESS_FLAG != 0,
+            masquerade: match flags & !(CONDITIONAL_FLAG | NO_DEFAULT_ROUTE_FLAG | INGRESS_FLAG) {
                 0 => Hairpin::Off,
                 1 => Hairpin::SameNetwork,
                 _ => Hairpin::All,
@@ -258,7 +266,7 @@ impl Entry {
     }
 
     /// Returns the map element that redirects the packets of `clients` to the endpoint.
-    fn redirect(&self, clients: Clients) -> Element {
+    fn dnat_element(&self, clients: Clients) -> Element {
         let maps = maps(self.host_port.family);
         let map = match (clients, self.host) {
             (Clients::All, None) => &maps.ports,
@@ -276,7 +284,7 @@ impl Entry {
         }
         let key = add_port(key, self.host_port.protocol, self.host_port.port);
         let data = Key::default().address(self.target).bytes(&self.target_port.to_be_bytes());
-        Element { data: data.done(), comment: self.comment.clone(), ..Element::new(map, key) }
+        Element { data: data.into_bytes(), comment: self.comment.clone(), ..Element::new(map, key) }
     }
 
     /// Returns the set element that enables masquerading for connections to this published port. `None` if masquerading
@@ -302,7 +310,7 @@ enum Clients {
     SameNetwork,
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
@@ -339,11 +347,11 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
         if !entry.conditional {
             let same_address = active.iter().copied().filter(|other| !other.conditional && other.host == entry.host);
-            let first = same_address.min_by_key(|other| !other.has_default_route);
-            if first == Some(entry) {
-                add(entry.redirect(Clients::All));
-            } else if !entry.device.is_empty() && first.is_some_and(|first| first.device != entry.device) {
-                add(entry.redirect(Clients::SameNetwork));
+            let preferred = same_address.min_by_key(|other| !other.has_default_route);
+            if preferred == Some(entry) {
+                add(entry.dnat_element(Clients::All));
+            } else if !entry.device.is_empty() && preferred.is_some_and(|preferred| preferred.device != entry.device) {
+                add(entry.dnat_element(Clients::SameNetwork));
             }
         }
         if let Some(element) = entry.masquerade_element() {

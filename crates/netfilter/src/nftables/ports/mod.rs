@@ -26,8 +26,8 @@ use model::{Family, KernelError, Owner, OwnerTag, Protocol, Publication, RuleOwn
 
 use crate::nftables::port_maps::{BASE, PUBLISHERS, maps};
 use crate::nftables::ports::entry::{Entry, PortRange, publisher};
-use crate::nftables::ports::registry::{Entries, Registry, ask, expected, replace};
-use crate::nftables::required::Required;
+use crate::nftables::ports::registry::{Entries, Registry, derive_elements, look_up_elements, plan_replacement};
+use crate::nftables::required::RequiredObjects;
 use crate::redirection::{HostPort, Redirection};
 use crate::wire::{Element, Nft};
 
@@ -35,11 +35,11 @@ use crate::wire::{Element, Nft};
 /// buffer (208 KiB).
 const PORTS_PER_TRANSACTION: usize = 64;
 /// How often CHECK repeats its comparison if the ruleset changes while it reads.
-const TRIES: usize = 40;
+const MAX_COMPARISONS: usize = 40;
 
 /// Returns the entries that the maps `published4` and `published6` need for one attachment's published ports, grouped
 /// by host port.
-fn wanted(owner: &Owner, publications: &[&Publication]) -> Entries {
+fn wanted_entries(owner: &Owner, publications: &[&Publication]) -> Entries {
     let mut wanted = Entries::new();
     for entry in Entry::of(owner, publications) {
         wanted.entry(entry.host_port).or_default().push(entry);
@@ -47,8 +47,8 @@ fn wanted(owner: &Owner, publications: &[&Publication]) -> Entries {
     wanted
 }
 
-fn base() -> Required {
-    Required::of_bases(&[&BASE])
+fn required_base() -> RequiredObjects {
+    RequiredObjects::of_bases(&[&BASE])
 }
 
 /// Returns elements for the map `publishers`, which lists each attachment's host ports as numbered ranges. `tag`
@@ -64,35 +64,34 @@ pub(crate) fn install(
     owner: &Owner,
     publications: &[&Publication],
 ) -> Result<Vec<Redirection>, KernelError> {
-    let wanted = wanted(owner, publications);
+    let wanted = wanted_entries(owner, publications);
     let tag = owner.tag();
-    let base = base();
+    let base = required_base();
     let may_wait = publications.iter().all(|publication| publication.may_wait);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut published = Vec::with_capacity(ports.len());
 
     // Each transaction publishes one chunk of the ports, and records them as ranges in the map `publishers`.
-    // - `count`: how many ranges the attachment had after the previous chunk.
-    // - `listed`: the attachment's ports that were already recorded before this call.
-    let mut count = 0;
-    let mut listed = BTreeSet::new();
+    let mut range_count = 0;
+    // The attachment's ports that were recorded before this call.
+    let mut recorded_ports = BTreeSet::new();
     for chunk in ports.chunks(PORTS_PER_TRANSACTION) {
         let mut entries = Entries::new();
-        let mut new_count = 0;
+        let mut new_range_count = 0;
         let mut is_retry = false;
         nft.transact(|nft| {
             // For the first chunk of ports, read all port ranges that are recorded for the attachment. For later
             // chunks, read only the last range, to detect a concurrent DEL: DEL deletes that range first.
-            let first = usize::saturating_sub(count, 1);
-            let mut registry = Registry::read(nft, &base, &tag, first, chunk)?;
-            if count == 0 {
-                if registry.listed_ports().any(|port| !wanted.contains_key(&port)) {
+            let first_range_index = usize::saturating_sub(range_count, 1);
+            let mut registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
+            if range_count == 0 {
+                if registry.recorded_ports().any(|port| !wanted.contains_key(&port)) {
                     // An earlier ADD of this attachment has published other ports, and no DEL has followed. Delete the
                     // old ports first.
                     delete(nft, &tag)?;
-                    registry = Registry::read(nft, &base, &tag, first, chunk)?;
+                    registry = Registry::read(nft, &base, &tag, first_range_index, chunk)?;
                 }
-                listed = registry.listed_ports().collect();
+                recorded_ports = registry.recorded_ports().collect();
             } else if registry.ranges.is_empty() {
                 return Err(KernelError::other(
                     "publish ports",
@@ -100,29 +99,28 @@ pub(crate) fn install(
                 ));
             }
 
-            // `expected` derives the nftables elements from the entries.
-            let before = expected(&registry.entries);
+            let before = derive_elements(&registry.entries);
             entries = registry.entries;
             for (port, holders) in &mut entries {
                 replace_holder(holders, &tag, &wanted[port], may_wait)?;
             }
 
             // Record the attachment's new host ports in the map `publishers`, where DEL looks them up.
-            let new = PortRange::cover(chunk.iter().copied().filter(|port| !listed.contains(port)));
-            let end = first + registry.ranges.len();
-            new_count = end + new.len();
-            let mut after = expected(&entries);
-            after.extend(range_elements(&tag, &new, end));
+            let new_ranges = PortRange::cover(chunk.iter().copied().filter(|port| !recorded_ports.contains(port)));
+            let next_range_index = first_range_index + registry.ranges.len();
+            new_range_count = next_range_index + new_ranges.len();
+            let mut after = derive_elements(&entries);
+            after.extend(range_elements(&tag, &new_ranges, next_range_index));
 
             let mut steps = registry.snapshot.create_chains(nft)?;
             // On a retry, or if a port is already published, the NAT maps may not hold the elements in `before`:
-            // another program may have changed them. Then `replace` must look them up in the kernel.
+            // another program may have changed them. Then `plan_replacement` must look them up in the kernel.
             let is_uncertain = is_retry || !before.is_empty();
             is_retry = true;
-            steps.extend(replace(nft, before, after, is_uncertain)?);
+            steps.extend(plan_replacement(nft, before, after, is_uncertain)?);
             Ok((Some(registry.snapshot.generation), steps))
         })?;
-        count = new_count;
+        range_count = new_range_count;
         published.extend(entries.values().flatten().map(Entry::redirection));
     }
     Ok(published)
@@ -150,14 +148,14 @@ fn replace_holder(
         // `ingress`, the overlay's other hosts publish the port too, and would not know that the container is waiting.
         let refuses = |holder: &&Entry| holder.conflicts(entry) && (!may_wait || holder.ingress || entry.ingress);
         if let Some(holder) = holders.iter().find(refuses) {
-            return Err(conflict(entry, holder));
+            return Err(port_in_use_error(entry, holder));
         }
         holders.insert(holders.len().saturating_sub(waiting_count), entry.clone());
     }
     Ok(())
 }
 
-fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
+fn port_in_use_error(entry: &Entry, holder: &Entry) -> KernelError {
     // The comment has the attachment's hash, a comma, and a readable name.
     let name = holder.comment.split_once(", ").map_or(holder.comment.as_str(), |(_, name)| name);
     let message = format!(
@@ -170,14 +168,14 @@ fn conflict(entry: &Entry, holder: &Entry) -> KernelError {
 
 /// Fails if another container publishes one of the ports in nftables. The iptables backend checks this, because its
 /// rules run first and would take over the port.
-pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
-    let wanted = wanted(owner, &[publication]);
+pub(crate) fn check_ports_free(nft: &mut Nft, owner: &Owner, publication: &Publication) -> Result<(), KernelError> {
+    let wanted = wanted_entries(owner, &[publication]);
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     // Only the ports' holders matter, so require no chains. The 0 is the index of the first port range to read.
-    for (port, holders) in Registry::read(nft, &Required::default(), &owner.tag(), 0, &ports)?.entries {
+    for (port, holders) in Registry::read(nft, &RequiredObjects::default(), &owner.tag(), 0, &ports)?.entries {
         for entry in &wanted[&port] {
             if let Some(holder) = holders.iter().find(|holder| holder.conflicts(entry)) {
-                return Err(conflict(entry, holder));
+                return Err(port_in_use_error(entry, holder));
             }
         }
     }
@@ -187,7 +185,7 @@ pub(crate) fn refuse_held(nft: &mut Nft, owner: &Owner, publication: &Publicatio
 /// Whether an attachment has published ports.
 pub(crate) fn exist(nft: &mut Nft, tag: &OwnerTag) -> Result<bool, KernelError> {
     // `has_conditions` means that the attachment has rules for portmap's `conditionsV4` or `conditionsV6`.
-    let Registry { ranges, has_conditions, .. } = Registry::read(nft, &Required::default(), tag, 0, &[])?;
+    let Registry { ranges, has_conditions, .. } = Registry::read(nft, &RequiredObjects::default(), tag, 0, &[])?;
     Ok(!ranges.is_empty() || has_conditions)
 }
 
@@ -202,8 +200,8 @@ pub(crate) fn delete(nft: &mut Nft, tag: &OwnerTag) -> Result<Vec<Redirection>, 
 /// Deletes an attachment's ports. Returns false if a concurrent call has changed the attachment's port ranges in the
 /// map `publishers`, so that the caller must retry.
 fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> Result<bool, KernelError> {
-    let nothing = Required::default();
-    let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &nothing, tag, 0, &[])?;
+    let no_objects = RequiredObjects::default();
+    let Registry { mut ranges, has_conditions, .. } = Registry::read(nft, &no_objects, tag, 0, &[])?;
 
     // Delete the ranges from the end. Readers start at index 0 and stop at the first gap, so the next call finds the
     // remaining ranges after a crash.
@@ -222,18 +220,18 @@ fn try_delete(nft: &mut Nft, tag: &OwnerTag, deleted: &mut Vec<Redirection>) -> 
         let mut is_retry = false;
         let mut is_unchanged = true;
         nft.transact(|nft| {
-            let mut registry = Registry::read(nft, &nothing, tag, first, &ports)?;
+            let mut registry = Registry::read(nft, &no_objects, tag, first, &ports)?;
             is_unchanged = registry.ranges == chunk;
             if !is_unchanged {
                 return Ok((None, Vec::new()));
             }
 
-            let mut before = expected(&registry.entries);
+            let mut before = derive_elements(&registry.entries);
             before.extend(range_elements(tag, &chunk, first));
             let lists = registry.entries.values_mut();
             removed_entries =
                 lists.flat_map(|list| list.extract_if(.., |entry| entry.is_of(tag))).collect::<Vec<Entry>>();
-            let steps = replace(nft, before, expected(&registry.entries), is_retry)?;
+            let steps = plan_replacement(nft, before, derive_elements(&registry.entries), is_retry)?;
             is_retry = true;
             Ok((Some(registry.snapshot.generation), steps))
         })?;
@@ -310,15 +308,15 @@ fn list_entries(nft: &mut Nft) -> Result<Vec<Entry>, KernelError> {
 
 /// Returns a message for each object that is missing or different.
 pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication]) -> Result<Vec<String>, KernelError> {
-    let wanted = wanted(owner, publications);
+    let wanted = wanted_entries(owner, publications);
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
 
     let ports: Vec<HostPort> = wanted.keys().copied().collect();
     let mut differences = Vec::new();
-    for _ in 0..TRIES {
-        let registry = Registry::read(nft, &base(), &owner.tag(), 0, &ports)?;
+    for _ in 0..MAX_COMPARISONS {
+        let registry = Registry::read(nft, &required_base(), &owner.tag(), 0, &ports)?;
         differences = compare_entries(nft, &wanted, &registry)?;
         // If the generation has changed, a concurrent transaction may have caused the differences. Then compare again.
         if differences.is_empty() || nft.generation()? == registry.snapshot.generation {
@@ -330,21 +328,21 @@ pub(crate) fn compare(nft: &mut Nft, owner: &Owner, publications: &[&Publication
 
 fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Result<Vec<String>, KernelError> {
     let exists = |entry: &&Entry| {
-        registry.entries.get(&entry.host_port).is_some_and(|list| list.iter().any(|one| one.is_same(entry)))
+        registry.entries.get(&entry.host_port).is_some_and(|list| list.iter().any(|existing| existing.is_same(entry)))
     };
     let (existing, missing): (Vec<&Entry>, Vec<&Entry>) = wanted.values().flatten().partition(exists);
     let missing = missing.into_iter().map(|entry| {
         format!("port {} of the host is not published to {} port {}", entry.port(), entry.target, entry.target_port)
     });
 
-    let listed: BTreeSet<HostPort> = registry.listed_ports().collect();
-    let unlisted = existing.into_iter().filter(|entry| !listed.contains(&entry.host_port));
-    let unlisted = unlisted.map(|entry| format!("port {} of the host is missing in {}", entry.port(), &PUBLISHERS));
-    let mut differences: Vec<String> = missing.chain(unlisted).collect();
+    let recorded_ports: BTreeSet<HostPort> = registry.recorded_ports().collect();
+    let unrecorded = existing.into_iter().filter(|entry| !recorded_ports.contains(&entry.host_port));
+    let unrecorded = unrecorded.map(|entry| format!("port {} of the host is missing in {}", entry.port(), &PUBLISHERS));
+    let mut differences: Vec<String> = missing.chain(unrecorded).collect();
     differences.extend(registry.snapshot.compare_chains(nft)?);
 
-    let expected = expected(&registry.entries);
-    for (wanted, actual) in expected.iter().zip(ask(nft, expected.iter())?) {
+    let expected = derive_elements(&registry.entries);
+    for (wanted, actual) in expected.iter().zip(look_up_elements(nft, expected.iter())?) {
         let set = wanted.set;
         match actual {
             Some(actual) if actual == *wanted => {}

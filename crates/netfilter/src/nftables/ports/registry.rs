@@ -11,15 +11,15 @@ use model::{KernelError, OwnerTag};
 use crate::nftables::definition::INET;
 use crate::nftables::ports::conditions;
 use crate::nftables::ports::entry::{Entry, PortRange, elements, slot};
-use crate::nftables::required::Required;
+use crate::nftables::required::RequiredObjects;
 use crate::nftables::ruleset::{self, Snapshot};
 use crate::redirection::HostPort;
 use crate::wire::{Element, Nft, Reply, Request, Step};
 
 /// How many port ranges per attachment, and how many attachments per host port, the first netlink batch asks for.
 /// Longer lists are rare, and need further requests.
-const RANGES: usize = 4;
-const HOLDERS: usize = 2;
+const PREFETCHED_RANGES: usize = 4;
+const PREFETCHED_HOLDERS: usize = 2;
 
 /// For each host port, the attachments that publish it, in order of precedence.
 pub(super) type Entries = BTreeMap<HostPort, Vec<Entry>>;
@@ -40,18 +40,18 @@ impl Registry {
     /// Reads three things from the kernel, usually in one netlink round trip: which `required` objects exist, the port
     /// ranges of the attachment `tag`, and which attachments publish `ports`.
     ///
-    /// Skips the ranges before index `first`: ADD and DEL handle many ports in chunks, and need not reread all ranges
-    /// for each chunk.
+    /// Skips the ranges before index `first_range_index`: ADD and DEL handle many ports in chunks, and need not reread
+    /// all ranges for each chunk.
     pub(super) fn read(
         nft: &mut Nft,
-        required: &Required,
+        required: &RequiredObjects,
         tag: &OwnerTag,
-        first: usize,
+        first_range_index: usize,
         ports: &[HostPort],
     ) -> Result<Self, KernelError> {
-        let range = |index: usize| PortRange::slot(tag, first + index);
-        let mut slots: Vec<Element> = (0..RANGES).map(range).collect();
-        slots.extend(ports.iter().flat_map(|port| (0..HOLDERS).map(|index| slot(*port, index))));
+        let range_slot = |index: usize| PortRange::slot(tag, first_range_index + index);
+        let mut slots: Vec<Element> = (0..PREFETCHED_RANGES).map(range_slot).collect();
+        slots.extend(ports.iter().flat_map(|port| (0..PREFETCHED_HOLDERS).map(|index| slot(*port, index))));
         let conditional = conditions::chain_name(tag);
         let mut requests = vec![Request::Chain(INET, &conditional)];
         requests.extend(slots.iter().map(Request::Element));
@@ -60,19 +60,20 @@ impl Registry {
         let mut replies = std::mem::take(&mut snapshot.replies).into_iter();
         let has_conditions = replies.next().is_some_and(|reply| reply.exists());
         let mut replies = replies.map(Reply::element);
-        let ranges = read_slots(nft, replies.by_ref().take(RANGES).collect(), &range)?;
+        let ranges = read_slots(nft, replies.by_ref().take(PREFETCHED_RANGES).collect(), &range_slot)?;
         let ranges = ranges.iter().map_while(PortRange::read).collect();
 
         let mut entries = Entries::new();
         for &port in ports {
-            let holders = read_slots(nft, replies.by_ref().take(HOLDERS).collect(), &|index| slot(port, index))?;
+            let holders =
+                read_slots(nft, replies.by_ref().take(PREFETCHED_HOLDERS).collect(), &|index| slot(port, index))?;
             entries.insert(port, holders.iter().filter_map(|element| Entry::read(port, element)).collect());
         }
         Ok(Self { snapshot, ranges, has_conditions, entries })
     }
 
     /// Expands the attachment's published port ranges into single host ports.
-    pub(super) fn listed_ports(&self) -> impl Iterator<Item = HostPort> {
+    pub(super) fn recorded_ports(&self) -> impl Iterator<Item = HostPort> {
         self.ranges.iter().flat_map(PortRange::ports)
     }
 }
@@ -93,12 +94,12 @@ fn read_slots(
             return Ok(list);
         }
         let slots: Vec<Element> = (asked..asked * 2).map(slot).collect();
-        replies = ask(nft, slots.iter())?;
+        replies = look_up_elements(nft, slots.iter())?;
     }
 }
 
 /// Looks up elements in the kernel by their keys. Returns `None` for each missing element.
-pub(super) fn ask<'a>(
+pub(super) fn look_up_elements<'a>(
     nft: &mut Nft,
     elements: impl Iterator<Item = &'a Element>,
 ) -> Result<Vec<Option<Element>>, KernelError> {
@@ -113,7 +114,7 @@ fn identity(element: &Element) -> (&'static str, Vec<u8>) {
 
 /// Returns the nftables set elements that the published ports in `entries` need. Removes duplicates, which arise if two
 /// host ports lead to the same container port.
-pub(super) fn expected(entries: &Entries) -> Vec<Element> {
+pub(super) fn derive_elements(entries: &Entries) -> Vec<Element> {
     let mut all: Vec<Element> = entries.values().flat_map(|list| elements(list)).collect();
     let mut identities = HashSet::with_capacity(all.len());
     all.retain(|element| identities.insert(identity(element)));
@@ -124,7 +125,7 @@ pub(super) fn expected(entries: &Entries) -> Vec<Element> {
 ///
 /// Pass `is_uncertain` if another program may have changed the sets. The function then asks the kernel which elements
 /// really exist.
-pub(super) fn replace(
+pub(super) fn plan_replacement(
     nft: &mut Nft,
     before: Vec<Element>,
     after: Vec<Element>,
@@ -135,7 +136,7 @@ pub(super) fn replace(
         for new in &after {
             existing.entry(identity(new)).or_insert_with(|| new.clone());
         }
-        let replies = ask(nft, existing.values())?.into_iter().flatten();
+        let replies = look_up_elements(nft, existing.values())?.into_iter().flatten();
         existing = replies.map(|element| (identity(&element), element)).collect();
     }
 

@@ -2,7 +2,7 @@ use model::Mac;
 
 use super::*;
 
-fn names(required: &Required) -> Vec<String> {
+fn names(required: &RequiredObjects) -> Vec<String> {
     required.chains.iter().map(SharedChain::name).collect()
 }
 
@@ -21,13 +21,13 @@ fn endpoints_in_a_subnet_share_a_chain_and_iptables_needs_none() {
         masquerade("10.1.3.4/24", Backend::Iptables),
         Intent::Isolate { device: "cni0".into(), internal: false, isolated: false },
     ];
-    let required = Required::of(&owner, &intents);
+    let required = RequiredObjects::for_intents(&owner, &intents);
     assert_eq!(names(&required), ["ipmasq-cni0-10.1.2.0/24"]);
     assert_eq!(required.elements, [required.chains[0].network_owner_element("web")]);
     assert_eq!(required.bases.len(), 2);
     assert_eq!(endpoint_elements(&owner, &intents), []);
     let spoof = [Intent::SpoofCheck { port: "veth1".into(), mac: Mac([2, 0, 0, 0, 0, 1]) }];
-    assert_eq!(Required::of(&owner, &spoof).elements, endpoint_elements(&owner, &spoof));
+    assert_eq!(RequiredObjects::for_intents(&owner, &spoof).elements, endpoint_elements(&owner, &spoof));
     assert_eq!(endpoint_elements(&owner, &spoof).len(), 2);
 }
 
@@ -91,8 +91,8 @@ fn other_names_are_refused() {
 fn only_the_rule_for_router_advertisements_can_be_omitted() {
     let owner = Owner::new("web", "c0ffee", "eth0");
     let isolate = Intent::Isolate { device: "cni0".into(), internal: true, isolated: false };
-    let mut required = Required::of(&owner, &[Intent::DropRouterAdvertisements, isolate.clone()]);
-    let rest = Required::of(&owner, std::slice::from_ref(&isolate));
+    let mut required = RequiredObjects::for_intents(&owner, &[Intent::DropRouterAdvertisements, isolate.clone()]);
+    let rest = RequiredObjects::for_intents(&owner, std::slice::from_ref(&isolate));
     assert!(required.remove_router_advertisements());
     assert!(required.bases.len() == 1 && std::ptr::eq(required.bases[0], rest.bases[0]));
     assert_eq!(required.elements, rest.elements);

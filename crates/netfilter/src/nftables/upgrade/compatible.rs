@@ -9,9 +9,9 @@
 
 use model::KernelError;
 
-use crate::nftables::definition::{Base, INET, SharedChain, create_version};
+use crate::nftables::definition::{Base, INET, SharedChain, create_versioned_table};
 use crate::nftables::features::{forward_filter, gateway_mode, ingress_policy, masquerade, router_advertisements};
-use crate::nftables::required::{KINDS, Required};
+use crate::nftables::required::{KINDS, RequiredObjects};
 use crate::nftables::upgrade::LOOPBACK_CHAIN;
 use crate::nftables::{ingress, port_maps};
 use crate::wire::{Nft, Step, Table};
@@ -32,14 +32,14 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     let existing = nft.chains(Some(table))?;
     let exists = |name: &str| existing.iter().any(|chain| chain.name == name);
     let is_used = |base: &&Base| base.table == table && (base.chains)().iter().any(|chain| exists(&chain.name));
-    let mut required = Required::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
+    let mut required = RequiredObjects::of_bases(&Vec::from_iter(CHANGED.into_iter().filter(is_used)));
     // cnm 0.1.0 enforced the key `ingressPolicy` in the chain `firewall-forward`, and the upgrade deletes those rules.
     // If any bridge uses the key, create the separate base chain that enforces it in this release.
-    if table == INET && !nft.elements(&[&ingress_policy::FROM])?.is_empty() {
+    if table == INET && !nft.elements(&[&ingress_policy::CHAINS_BY_INPUT])?.is_empty() {
         required.add_base(&ingress_policy::POLICY_BASE);
     }
 
-    let mut steps = Vec::from_iter(create_version(table));
+    let mut steps = Vec::from_iter(create_versioned_table(table));
     // Delete the old chain against forged loopback addresses. In this release, other chains drop such packets.
     if exists(LOOPBACK_CHAIN) {
         steps.push(Step::DeleteChain(table, LOOPBACK_CHAIN.into()));
@@ -57,7 +57,8 @@ pub(super) fn plan(nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError
     }
 
     let shared = existing.iter().filter_map(|chain| SharedChain::parse(&chain.name, &KINDS));
-    let filtered = shared.filter(masquerade::is_chain).filter_map(|chain| masquerade::filter_element(&chain));
+    let filtered =
+        shared.filter(masquerade::is_masquerading_chain).filter_map(|chain| masquerade::filter_element(&chain));
     steps.extend(filtered.map(Step::AddElement));
     Ok(steps)
 }

@@ -23,20 +23,20 @@ use model::{Family, KernelError, OwnerTag};
 use crate::foreign::firewalld::Member;
 use crate::foreign::{other_tables, records};
 use crate::nftables::definition::{
-    BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION, create_version,
-    marks, set,
+    BRIDGE, Base, CHAIN_OWNERS, COMPATIBLE_VERSIONS, Chain, ChainKind, INET, SharedChain, VERSION,
+    create_versioned_table, hash_to_key, set,
 };
 use crate::nftables::features::{
     forward_filter, gateway_mode, isolation, masquerade, overlay, router_advertisements, spoof_check,
 };
 use crate::nftables::port_maps;
-use crate::nftables::required::{BASES, KINDS, Required};
+use crate::nftables::required::{BASES, KINDS, RequiredObjects};
 use crate::nftables::vxlan::Overlay;
 use crate::wire::{DataType, Element, Key, ListedChain, Nft, Reply, Request, Set, Step, Table, Value};
 
 /// The name prefix of the empty chain that states a table's layout version, as in `layout-4`. Layout 1 has no such
 /// chain.
-const VERSIONS: &str = "layout-";
+const VERSION_PREFIX: &str = "layout-";
 
 /// The chain with which cnm 0.2.0 and older (table layouts 1 to 3) drop packets with forged loopback addresses. The
 /// upgrade deletes it, because every forwarded packet would have to pass this extra chain.
@@ -62,10 +62,10 @@ static LAYOUT_1_KINDS: [(&str, &ChainKind); 9] = [
     ("isolated-", &isolation::WITHOUT_ICC),
     ("closed-", &isolation::INTERNAL_WITHOUT_ICC),
     ("apart-", &overlay::OVERLAY),
-    ("inbound4-nat-", gateway_mode::KINDS[0]),
-    ("inbound6-nat-", gateway_mode::KINDS[1]),
-    ("inbound4-routed-", gateway_mode::KINDS[2]),
-    ("inbound6-routed-", gateway_mode::KINDS[3]),
+    ("inbound4-nat-", &gateway_mode::NAT4),
+    ("inbound6-nat-", &gateway_mode::NAT6),
+    ("inbound4-routed-", &gateway_mode::ROUTED4),
+    ("inbound6-routed-", &gateway_mode::ROUTED6),
 ];
 
 /// The maps in which cnm before 0.1.0 records which networks and endpoints use each chain. [`CHAIN_OWNERS`] replaces
@@ -97,7 +97,7 @@ static LAYOUT_1_SETS: [(Table, &str, Option<&Set>); 18] = [
 ];
 
 /// The sets in which layout 1 lists each container address that cnm has added to a firewalld zone.
-static LAYOUT_1_ZONED: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
+static LAYOUT_1_FIREWALLD_SETS: [Set; 2] = [set("zoned4", &[DataType::Ipv4]), set("zoned6", &[DataType::Ipv6])];
 
 /// The requests that show whether cnm's tables exist, and whether they have the current layout.
 pub(crate) const REQUESTS: [Request<'static>; 4] =
@@ -153,14 +153,14 @@ pub(crate) fn upgrade(nft: &mut Nft, table: Table) -> Result<(), KernelError> {
     nft.transact(|nft| {
         let generation = nft.generation()?;
         let mut upgrade = Upgrade::default();
-        upgrade.replace_chains(nft, table)?;
+        upgrade.select_chains(nft, table)?;
         if upgrade.has_compatible_version && !upgrade.has_layout_1_names {
             // Another process may have upgraded the table meanwhile.
-            let steps = if upgrade.has_version { Vec::new() } else { compatible::plan(nft, table)? };
+            let steps = if upgrade.has_current_version { Vec::new() } else { compatible::plan(nft, table)? };
             return Ok((Some(generation), steps));
         }
 
-        upgrade.replace_sets(nft, table)?;
+        upgrade.select_sets(nft, table)?;
         Ok((Some(generation), upgrade.plan(nft, table)?))
     })
 }
@@ -179,7 +179,7 @@ fn parse_name(name: &str) -> Option<SharedChain> {
 #[derive(Default)]
 struct Upgrade {
     /// Whether the table has the empty chain `layout-N` whose number is the current version of cnm's ruleset.
-    has_version: bool,
+    has_current_version: bool,
     /// Whether the table has the empty marker chain `layout-2` (cnm 0.1.0) or `layout-3` (cnm 0.2.0).
     has_compatible_version: bool,
     /// Whether a chain still has a name that only cnm before 0.1.0 uses.
@@ -189,21 +189,21 @@ struct Upgrade {
     /// The names of the sets to delete.
     old_sets: Vec<String>,
     /// The chains, sets and set elements to create. `plan` later adds the verdict map elements that jump to the chains.
-    new: Required,
+    new: RequiredObjects,
     /// The overlays whose VXLAN filter chains stay, but get new rules.
     overlays: Vec<Overlay>,
 }
 
 impl Upgrade {
     /// Selects the chains to replace. Keeps other programs' chains, and the chains that cnm creates empty for the
-    /// administrator or another module to fill ([`Base::open_chains`]).
-    fn replace_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
+    /// administrator or another module to fill ([`Base::empty_chains`]).
+    fn select_chains(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         let bases = BASES.iter().filter(|base| base.table == table);
         let current: HashMap<String, &'static Base> =
             bases.flat_map(|base| (base.chains)().into_iter().map(|chain| (chain.name, *base))).collect();
         for ListedChain { name, .. } in nft.chains(Some(table))?.iter().cloned() {
             if name == VERSION || COMPATIBLE_VERSIONS.contains(&name.as_str()) {
-                self.has_version |= name == VERSION;
+                self.has_current_version |= name == VERSION;
                 self.has_compatible_version |= name != VERSION;
                 continue;
             }
@@ -212,10 +212,12 @@ impl Upgrade {
                 continue;
             }
 
-            let renamed = LAYOUT_1_CHAINS.iter().find(|(of, old_name, _)| (*of, *old_name) == (table, name.as_str()));
+            let renamed = LAYOUT_1_CHAINS
+                .iter()
+                .find(|(old_table, old_name, _)| (*old_table, *old_name) == (table, name.as_str()));
             if let Some(base) = current.get(&name).copied().or(renamed.map(|(.., base)| *base)) {
                 self.new.add_base(base);
-            } else if parse_name(&name).is_none() && !name.starts_with(VERSIONS) && name != LOOPBACK_CHAIN {
+            } else if parse_name(&name).is_none() && !name.starts_with(VERSION_PREFIX) && name != LOOPBACK_CHAIN {
                 // Keep the chain: the administrator, another program or another module writes its rules.
                 continue;
             }
@@ -227,11 +229,14 @@ impl Upgrade {
 
     /// Selects the sets to replace. Other programs' sets stay, and so do the sets of published ports, which may have
     /// thousands of elements.
-    fn replace_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
+    fn select_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
         for (name, stored) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
-            let renamed = LAYOUT_1_SETS.iter().find(|(of, old_name, _)| (*of, *old_name) == (table, name.as_str()));
-            if let Some(set) = LAYOUT_1_ZONED.iter().find(|set| (set.table, set.name) == (table, name.as_str())) {
+            let renamed =
+                LAYOUT_1_SETS.iter().find(|(old_table, old_name, _)| (*old_table, *old_name) == (table, name.as_str()));
+            if let Some(set) =
+                LAYOUT_1_FIREWALLD_SETS.iter().find(|set| (set.table, set.name) == (table, name.as_str()))
+            {
                 self.convert_addresses(nft.elements(&[set])?);
             } else if name == CHAIN_OWNERS.name || LAYOUT_1_OWNERS.contains(&name.as_str()) {
                 self.convert_owners(nft.elements_of(&name, &CHAIN_OWNERS)?);
@@ -267,12 +272,12 @@ impl Upgrade {
 
             // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if the set
             // `firewalld_subnets` lists the address with the handle of firewalld's table. No table has the handle 0.
-            self.new.elements.push(records::zoned_element(0, &Member::Source(subnet.into())));
+            self.new.elements.push(records::zone_member_element(0, &Member::Source(subnet.into())));
             // Layout 1 does not record the address's interface, so the name is empty.
             let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
             self.new
                 .elements
-                .push(chain.owner_element(marks(&OwnerTag::short_hash(&tag.to_string())), address.comment));
+                .push(chain.owner_element(hash_to_key(&OwnerTag::short_hash(&tag.to_string())), address.comment));
             self.add_chain(chain);
         }
     }
@@ -301,7 +306,7 @@ impl Upgrade {
 
     /// Returns the steps of the transaction.
     fn plan(self, nft: &mut Nft, table: Table) -> Result<Vec<Step>, KernelError> {
-        let Self { old_chains, old_sets, new: Required { bases, chains, elements }, overlays, .. } = self;
+        let Self { old_chains, old_sets, new: RequiredObjects { bases, chains, elements }, overlays, .. } = self;
         let mut steps = Vec::new();
         // Flush first: the kernel refuses to delete a chain or a set that something still refers to.
         steps.extend(old_chains.iter().map(|name| Step::FlushChain(table, name.clone())));
@@ -309,7 +314,7 @@ impl Upgrade {
         steps.extend(old_sets.into_iter().map(|name| Step::DeleteSet(table, name)));
         steps.extend(old_chains.into_iter().map(|name| Step::DeleteChain(table, name)));
 
-        steps.extend(create_version(table));
+        steps.extend(create_versioned_table(table));
         for base in bases {
             steps.extend(base.create_objects());
             steps.extend((base.chains)().iter().flat_map(Chain::create));
@@ -321,12 +326,12 @@ impl Upgrade {
         }
 
         // Add each key only once per set: a duplicate would fail the transaction.
-        let mut places = HashSet::new();
+        let mut added_keys = HashSet::new();
         let derived = chains.iter().flat_map(SharedChain::elements);
-        let new = derived.chain(elements).filter(|element| places.insert((element.set.name, element.key.clone())));
+        let new = derived.chain(elements).filter(|element| added_keys.insert((element.set.name, element.key.clone())));
         steps.extend(new.map(Step::AddElement));
         // Update cnm's accept rules in other programs' tables, too.
-        steps.extend(other_tables::correct(nft, &records::accepts(&chains))?);
+        steps.extend(other_tables::plan_correction(nft, &records::accepts(&chains))?);
         Ok(steps)
     }
 }

@@ -3,18 +3,18 @@
 //! In cnm 0.1.0-beta, all overlays share one chain and the same sets of hosts. The upgrade gives each overlay its own
 //! chain and sets.
 //!
-//! If no overlay uses `overlay-agent`, a plugin can do the upgrade. Otherwise the new agent does it at startup, because
-//! the old agent writes to the shared sets as long as it runs.
+//! If no overlay uses `overlay-agent`, a plugin can do the upgrade. Otherwise the new agent does it at startup,
+//! because the old agent writes to the shared sets as long as it runs.
 
 use model::{ControlPlane, KernelError, OwnerTag};
 
 use crate::nftables::definition::{INET, set};
-use crate::nftables::required::Required;
-use crate::nftables::ruleset::{delete_elements, is_of, look_up};
+use crate::nftables::required::RequiredObjects;
+use crate::nftables::ruleset::{delete_elements, has_selected_owner, look_up};
 use crate::nftables::vxlan::{self, Overlay, Senders};
 use crate::wire::{DataType, Element, Key, Nft, Reply, Request, Set, Step};
 
-const CHAIN: &str = "vxlan";
+const OLD_CHAIN: &str = "vxlan";
 
 /// The set in which cnm 0.1.0-beta lists its overlays by UDP port and VNI. That release's sets store the 24-bit VNI in
 /// the first three bytes of a `DataType::Mark` field.
@@ -29,14 +29,17 @@ static UNDERLAYS6: Set = set("vxlan_underlays6", &[DataType::Ifname, DataType::P
 const SENDERS: [&Set; 4] = [&HOSTS4, &HOSTS6, &DEVICES, &UNDERLAYS6];
 
 /// Whether a network's VXLAN packets are still filtered by the rules of cnm 0.1.0-beta.
-pub(crate) fn has(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
-    Ok(nft.elements(&[&NETWORKS])?.iter().any(|overlay| is_of(overlay, &|tag| *tag == OwnerTag::shared(network))))
+pub(crate) fn uses_old_rules(nft: &mut Nft, network: &str) -> Result<bool, KernelError> {
+    Ok(nft
+        .elements(&[&NETWORKS])?
+        .iter()
+        .any(|overlay| has_selected_owner(overlay, &|tag| *tag == OwnerTag::shared(network))))
 }
 
 /// Deletes a network's elements from the VXLAN sets of cnm 0.1.0-beta.
 ///
-/// The element in `NETWORKS` is deleted first. As long as it exists, `overlay-agent` could add the network's hosts to
-/// `SENDERS` again.
+/// The element in `NETWORKS` is deleted first. As long as it exists, `overlay-agent` could add the network's hosts
+/// to `SENDERS` again.
 pub(crate) fn delete(nft: &mut Nft, network: &str) -> Result<(), KernelError> {
     // The comments of the network's elements contain this tag, which is derived from the network's name.
     let shared = OwnerTag::shared(network);
@@ -53,17 +56,17 @@ pub(crate) enum Caller {
     Other,
 }
 
-/// If the caller is `overlay-agent`, or no overlay uses the agent, gives each overlay its own VXLAN chain and sets.
-/// They replace the shared chain and sets of cnm 0.1.0-beta.
+/// If the caller is `overlay-agent`, or no overlay uses the agent, gives each overlay its own VXLAN chain and
+/// sets. They replace the shared chain and sets of cnm 0.1.0-beta.
 pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> {
     nft.transact(|nft| {
-        let required = Required { bases: vec![&vxlan::BASE], ..Required::default() };
-        let snapshot = look_up(nft, &required, &[Request::Chain(INET, CHAIN)])?;
+        let required = RequiredObjects { bases: vec![&vxlan::BASE], ..RequiredObjects::default() };
+        let snapshot = look_up(nft, &required, &[Request::Chain(INET, OLD_CHAIN)])?;
         let overlays = nft.elements(&[&NETWORKS])?;
         // Find out whether any overlay uses `overlay-agent`. The set element of such an overlay has a hash of the
         // string "overlay-agent" in its comment.
-        let agent = OwnerTag::short_hash(vxlan::mark_of(ControlPlane::OverlayAgent));
-        let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent));
+        let agent_hash = OwnerTag::short_hash(vxlan::control_plane_label(ControlPlane::OverlayAgent));
+        let needs_agent = overlays.iter().any(|overlay| OwnerTag::read_hash(&overlay.comment) == Some(&agent_hash));
         let exists = snapshot.replies.iter().any(Reply::exists) || !overlays.is_empty();
         if !exists || (needs_agent && caller != Caller::OverlayAgent) {
             return Ok((None, Vec::new()));
@@ -73,8 +76,11 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         let mut steps = snapshot.create_chains(nft)?;
         for Element { key: port_vni, comment, .. } in overlays {
             // The key has two bytes of port and three bytes of VNI, each padded to four bytes.
-            let [a, b, _, _, c, d, e, _] = port_vni[..] else { continue };
-            let overlay = Overlay { port: u16::from_be_bytes([a, b]), vni: u32::from_be_bytes([0, c, d, e]) };
+            let [port_high, port_low, _, _, vni_high, vni_middle, vni_low, _] = port_vni[..] else { continue };
+            let overlay = Overlay {
+                port: u16::from_be_bytes([port_high, port_low]),
+                vni: u32::from_be_bytes([0, vni_high, vni_middle, vni_low]),
+            };
             steps.extend(overlay.create(nft)?);
             for (old_set, new_set) in SENDERS.into_iter().zip(Senders::of(overlay).sets()) {
                 for Element { key, .. } in senders.iter().filter(|sender| sender.set.name == old_set.name) {
@@ -89,9 +95,9 @@ pub(crate) fn upgrade(nft: &mut Nft, caller: Caller) -> Result<(), KernelError> 
         }
 
         // Create the old chain if it is missing, so that its deletion cannot fail.
-        steps.push(Step::EnsureChain(INET, CHAIN.into()));
-        steps.push(Step::FlushChain(INET, CHAIN.into()));
-        steps.push(Step::DeleteChain(INET, CHAIN.into()));
+        steps.push(Step::EnsureChain(INET, OLD_CHAIN.into()));
+        steps.push(Step::FlushChain(INET, OLD_CHAIN.into()));
+        steps.push(Step::DeleteChain(INET, OLD_CHAIN.into()));
         steps.extend(SENDERS.into_iter().chain([&NETWORKS]).map(|set| Step::DeleteSet(INET, set.name.into())));
         Ok((Some(snapshot.generation), steps))
     })

@@ -44,7 +44,7 @@ fn as_root_a_change_is_planned_again_only_after_errors_that_races_cause() {
             assert!(refused.is_err());
             plans
         };
-        assert_eq!(plans_until_error(delete("missing")), RACES + 1);
+        assert_eq!(plans_until_error(delete("missing")), MAX_RACE_RETRIES + 1);
         assert_eq!(plans_until_error(create(&"long".repeat(99))), 1);
     });
 }
@@ -69,8 +69,14 @@ fn as_root_a_change_succeeds_although_other_programs_keep_changing_something() {
 
 #[test]
 fn as_root_an_error_names_the_request_that_was_refused() {
-    static SET: Set =
-        Set { table: TABLE, name: "s", key: &[DataType::Ifname], value: Value::None, intervals: false, anonymous: 0 };
+    static SET: Set = Set {
+        table: TABLE,
+        name: "s",
+        key: &[DataType::Ifname],
+        value: Value::None,
+        intervals: false,
+        anonymous_id: 0,
+    };
     with_table(|nft| {
         nft.commit(&[Step::AddSet(&SET)]).unwrap();
         let [unknown, too_short] =
