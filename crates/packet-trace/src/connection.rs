@@ -1,8 +1,8 @@
 //! Traces one connection for `cnm trace`: sends its first packet (the probe), and follows the probe and its reply.
 //!
 //! The *tracer* is a set of temporary nftables chains on the host and in the containers involved. It reports the
-//! packets at the beginning and end of each netfilter hook. Each such sighting is a `Hop`; it is *final* if the tracer
-//! or a firewall drops the packet there. `Diagnosis` infers from the last hop why a packet was lost.
+//! packets at the beginning and end of each netfilter hook. Each such sighting is a `Hop`. `Diagnosis` infers from the
+//! last hop why a packet was lost.
 //!
 //! If the client is another machine (`Source::Elsewhere`), the probe *borrows* that machine's address as its source,
 //! and is injected at a local interface as if it had arrived there (`Arrival`).
@@ -23,7 +23,7 @@ use crate::probe::{Probe, Protocol, Role, random, random_port};
 use crate::report::{Departure, Report, Step, StepKind};
 use crate::sender::{Arrival, Source, send_raw};
 use crate::session::Session;
-use crate::steps::{StepList, endpoint};
+use crate::steps::{StepList, format_address};
 
 /// How long to wait for a packet that stays inside the host. After one second, a server would retransmit its SYN-ACK,
 /// and the trace would see the reply twice.
@@ -82,7 +82,7 @@ pub fn trace(host: &Namespace, request: &Request<'_>) -> Result<Report, Error> {
         }
     };
     let Some(source) = source else {
-        let cause = routing::explain_refusal(origin, Packet::to(destination), origin)?;
+        let cause = routing::explain_missing_route(origin, Packet::to(destination), origin)?;
         return Ok(Report { cause: Some(cause), ..Report::default() });
     };
 
@@ -130,18 +130,18 @@ impl Client<'_> {
         })?;
         if let Some(arrival) = &self.arrival {
             // The packet borrows another machine's address. Keep TCP resets and ICMP errors from reaching that machine.
-            session.stop_answers_at(arrival.namespace, arrival.entrance.link());
+            session.drop_rejections_at(arrival.namespace, arrival.entrance.link());
         }
 
         // Sending fails if the tracer's rule drops the packet during the system call. The packet's trace events are
         // then already queued, so there is no need to wait.
         let timeout = if self.send(&scout.request())?.is_ok() { LOCAL_TIMEOUT } else { Duration::ZERO };
-        session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_final))?;
+        session.wait(timeout, &|session| session.path(Role::Request).last().is_some_and(Hop::is_dropped))?;
 
         let path = session.path(Role::Request);
         // If the extra probe `scout` was not dropped, it may have opened a connection. Give the real probe another
         // source port, so that it starts a new connection.
-        if !path.last().is_some_and(Hop::is_final) && scout.protocol != Protocol::Icmp {
+        if !path.last().is_some_and(Hop::is_dropped) && scout.protocol != Protocol::Icmp {
             self.probe.source.set_port(scout.source.port() + 1);
         }
         let last = path.iter().rfind(|hop| !hop.is_tunnelled);
@@ -161,9 +161,9 @@ impl Client<'_> {
             arrival: self.arrival.as_ref().map(|arrival| arrival.link),
             probe,
             send_error,
-            request: session.path(Role::Request),
-            reply: session.path(Role::Reply),
-            error: session.path(Role::Error),
+            request_hops: session.path(Role::Request),
+            reply_hops: session.path(Role::Reply),
+            icmp_error_hops: session.path(Role::IcmpError),
         };
         if let Some(hop) = diagnosis.silent_udp_server() {
             let headers = hop.checkpoint.headers;
@@ -171,25 +171,24 @@ impl Client<'_> {
             // send: the diagnosis explains why the reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
-            // `blind` tells the user what the trace could not see.
             session
-                .blind
+                .blind_spots
                 .push("the UDP server's own reply: it ignores the probe, so cnm has replied in its place".into());
-            diagnosis.reply = session.path(Role::Reply);
+            diagnosis.reply_hops = session.path(Role::Reply);
         }
 
         // Close the connection while the tracer's nftables rules still exist. Otherwise the server would retransmit its
         // SYN-ACK, and nothing would keep it from reaching a machine whose address the probe has borrowed.
-        self.close(namespaces, &diagnosis.request);
+        self.close(namespaces, &diagnosis.request_hops);
 
         let mut steps = StepList::new(request.containers, request.lists_rules, self.first_step());
-        steps.add_request(&diagnosis.request)?;
+        steps.add_request(&diagnosis.request_hops)?;
         if diagnosis.is_accepted() {
-            steps.add_reply(&diagnosis.reply)?;
+            steps.add_reply(&diagnosis.reply_hops)?;
         }
-        session.blind.extend(self.blind_spots(namespaces));
-        let departure = find_departure(&diagnosis.request);
-        Ok(Report { steps: steps.into_steps(), cause: diagnosis.find_cause()?, blind: session.blind, departure })
+        session.blind_spots.extend(self.blind_spots(namespaces));
+        let departure = find_departure(&diagnosis.request_hops);
+        Ok(Report { steps: steps.into_steps(), cause: diagnosis.find_cause()?, blind: session.blind_spots, departure })
     }
 
     fn watch<'n>(&self, namespaces: &[&'n Namespace]) -> Result<Session<'n>, Error> {
@@ -197,10 +196,11 @@ impl Client<'_> {
         for &namespace in namespaces {
             let arrival = self.arrival.as_ref().filter(|arrival| std::ptr::eq(arrival.namespace, namespace));
             // If the packet borrows another machine's address, `stop_for` drops the replies before they leave.
-            session.watch(namespace, &|signature| arrival.map_or(Stop::Never, |at| at.stop_for(signature)))?;
+            session
+                .watch(namespace, &|signature| arrival.map_or(Stop::Never, |arrival| arrival.stop_for(signature)))?;
         }
         if let Some(arrival) = &self.arrival {
-            session.stop_answers_at(arrival.namespace, arrival.entrance.link());
+            session.drop_rejections_at(arrival.namespace, arrival.entrance.link());
         }
         Ok(session)
     }
@@ -213,7 +213,8 @@ impl Client<'_> {
             None => format!("is sent by {}", self.origin.name),
         };
         Step {
-            kind: StepKind::Start, text: format!("{} → {}/{protocol} {start}", source.ip(), endpoint(destination))
+            kind: StepKind::Start,
+            text: format!("{} → {}/{protocol} {start}", source.ip(), format_address(destination)),
         }
     }
 
@@ -248,8 +249,8 @@ impl Client<'_> {
 /// Waits until the probe or its reply has reached the end of its path, or until a timeout.
 fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     let has_ended = |session: &Session<'_>| {
-        let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_final() || hop.is_delivered());
-        has_returned(Role::Reply) || session.path(Role::Request).last().is_some_and(Hop::is_final)
+        let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_dropped() || hop.is_delivered());
+        has_returned(Role::Reply) || session.path(Role::Request).last().is_some_and(Hop::is_dropped)
     };
     if session.wait(LOCAL_TIMEOUT, &has_ended)? {
         return Ok(());
@@ -264,7 +265,7 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
 
 /// Returns the probe's addresses as it leaves the host. `None` if the packet does not leave.
 fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
-    let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_final())?;
+    let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_dropped())?;
     let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;
     let tunnel_peer = last.is_tunnelled.then_some(last.checkpoint.headers.destination.ip());
     Some(Departure { source: inner.source.ip(), destination: inner.destination, tunnel_peer })

@@ -27,9 +27,9 @@ use crate::steps::describe_redirection;
 
 /// How long to wait for a probe's next trace event before the packet counts as lost. The wait is short, because
 /// the kernel normally processes the packet within the system call that injects it.
-const TIMEOUT: Duration = Duration::from_millis(15);
+const NEXT_EVENT_TIMEOUT: Duration = Duration::from_millis(15);
 /// How long to wait for a probe's first trace event. The event can be late if another CPU processes the packet.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(250);
+const FIRST_EVENT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the host does with a probe.
 #[derive(Debug, Clone)]
@@ -55,11 +55,11 @@ pub struct HostProbes<'a> {
     injector: Injector,
     session: Session<'a>,
     /// The host's neighbour and FDB entries.
-    entries: Vec<ListedEntry>,
+    neighbour_entries: Vec<ListedEntry>,
     /// The indexes of the links at which a probe has vanished before the firewall. They get no further probes.
     silent_links: Vec<u32>,
     id: u32,
-    count: u16,
+    probe_count: u16,
 }
 
 impl<'a> HostProbes<'a> {
@@ -96,10 +96,10 @@ impl<'a> HostProbes<'a> {
             host,
             injector: Injector::open()?,
             session,
-            entries: host.neighbour_tables()?,
+            neighbour_entries: host.neighbour_tables()?,
             silent_links: Vec::new(),
             id,
-            count: 0,
+            probe_count: 0,
         })
     }
 
@@ -111,7 +111,7 @@ impl<'a> HostProbes<'a> {
         destination: SocketAddr,
     ) -> Result<Observation, Error> {
         let device = find_uplink(self.host, source, destination.ip())?;
-        let entrance = Entrance::of_machine(self.host, &self.entries, device, source)?;
+        let entrance = Entrance::of_machine(self.host, &self.neighbour_entries, device, source)?;
         let probe = self.next_probe(protocol, source, destination);
         let path = self.inject(entrance, &probe, Role::Request, &probe.request())?;
         self.observe(entrance, probe, &path)
@@ -144,11 +144,11 @@ impl<'a> HostProbes<'a> {
         // because the tracer has dropped the request before conntrack confirmed the connection.
         let mut conntrack = Conntrack::open()?;
         conntrack.create_tcp(connection, exit.headers.source)?;
-        let lost = self.probe_reply(container, probe, exit);
+        let reply_loss = self.probe_reply(container, probe, exit);
         // Deleting the conntrack entry fails if the entry has expired or was flushed during the test. A firewall may
         // then have dropped the reply only because the entry was missing, so report no fault.
         let is_conclusive = conntrack.delete_one(connection).is_ok();
-        if is_conclusive { lost } else { Ok(None) }
+        if is_conclusive { reply_loss } else { Ok(None) }
     }
 
     /// Simulates a remote machine's reply to a container's probe. If the reply is lost, returns the cause. `exit` has
@@ -159,7 +159,7 @@ impl<'a> HostProbes<'a> {
         // firewall rules can set their `ct mark` on the entry.
         self.inject(container, &probe, Role::Request, &probe.request())?;
 
-        let uplink = Entrance::of_machine(self.host, &self.entries, device, probe.destination.ip())?;
+        let uplink = Entrance::of_machine(self.host, &self.neighbour_entries, device, probe.destination.ip())?;
         let path = self.inject(uplink, &probe, Role::Reply, &probe.reply_to(&exit.headers))?;
         // If the reply goes to the host itself (input hook), it has not matched the conntrack entry that
         // `probe_outbound` has created. Real connections may still work: that entry is in the default conntrack zone,
@@ -191,13 +191,13 @@ impl<'a> HostProbes<'a> {
     }
 
     fn next_probe(&mut self, protocol: Protocol, source: IpAddr, destination: SocketAddr) -> Probe {
-        self.count += 1;
+        self.probe_count += 1;
         Probe {
             protocol,
             source: (source, random_port()).into(),
             destination,
             id: self.id,
-            number: self.count,
+            number: self.probe_count,
             size: 0,
         }
     }
@@ -224,7 +224,7 @@ impl<'a> HostProbes<'a> {
 
         self.session.clear();
         // Drop the resets and ICMP errors of `reject` rules: they would go to a machine that has sent nothing.
-        self.session.stop_answers_at(self.host, link);
+        self.session.drop_rejections_at(self.host, link);
         entrance.inject(&mut self.injector, packet)?;
 
         let path = |session: &Session<'a>| {
@@ -232,8 +232,8 @@ impl<'a> HostProbes<'a> {
             hops.retain(|hop| probe.has_number_of(&hop.checkpoint.headers));
             hops
         };
-        if self.session.wait(ARRIVAL_TIMEOUT, &|session| !path(session).is_empty())? {
-            self.session.wait(TIMEOUT, &|session| path(session).last().is_some_and(Hop::is_final))?;
+        if self.session.wait(FIRST_EVENT_TIMEOUT, &|session| !path(session).is_empty())? {
+            self.session.wait(NEXT_EVENT_TIMEOUT, &|session| path(session).last().is_some_and(Hop::is_dropped))?;
         } else {
             self.silent_links.push(link.index);
         }
@@ -255,9 +255,9 @@ impl<'a> HostProbes<'a> {
             arrival: Some(entrance.link()),
             probe,
             send_error: None,
-            request: Vec::new(),
-            reply: Vec::new(),
-            error: Vec::new(),
+            request_hops: Vec::new(),
+            reply_hops: Vec::new(),
+            icmp_error_hops: Vec::new(),
         };
         let mut cause = diagnosis.explain_loss(path)?;
         // If the probe has vanished between two netfilter hooks, real packets may still pass. For example, an IPsec

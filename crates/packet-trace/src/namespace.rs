@@ -100,14 +100,14 @@ impl Namespace {
     /// Returns the link that has this address.
     #[must_use]
     pub fn link_with(&self, address: IpAddr) -> Option<&Link> {
-        let (index, _) = self.addresses.iter().find(|(_, own)| own.addr() == address)?;
+        let (index, _) = self.addresses.iter().find(|(_, assigned)| assigned.addr() == address)?;
         self.links.get(index)
     }
 
     /// Returns the link whose subnet contains this address.
     #[must_use]
     pub fn link_to_neighbour(&self, address: IpAddr) -> Option<&Link> {
-        let (index, _) = self.addresses.iter().find(|(_, own)| own.contains(&address))?;
+        let (index, _) = self.addresses.iter().find(|(_, assigned)| assigned.contains(&address))?;
         self.links.get(index)
     }
 
@@ -138,8 +138,9 @@ impl Namespace {
     /// Returns the source address that the kernel chooses for `destination`. `None` if there is no route.
     #[must_use]
     pub fn source_towards(&self, destination: IpAddr) -> Option<IpAddr> {
-        // The port (9, discard) is arbitrary, because no packet is sent.
-        Some(self.connect_udp(destination, 9).and_then(|socket| socket.local_addr()).ok()?.ip())
+        // The port is arbitrary, because no packet is sent.
+        const DISCARD_PORT: u16 = 9;
+        Some(self.connect_udp(destination, DISCARD_PORT).and_then(|socket| socket.local_addr()).ok()?.ip())
     }
 
     /// Opens a UDP socket for one peer. That sends no packet.

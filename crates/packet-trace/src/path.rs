@@ -37,7 +37,7 @@ impl Hop<'_> {
     }
 
     /// Whether the packet was dropped here: by a firewall's rule or policy, or on purpose by the tracer's own rule.
-    pub(crate) fn is_final(&self) -> bool {
+    pub(crate) fn is_dropped(&self) -> bool {
         self.checkpoint.is_stopped || self.dropping_rule().is_some()
     }
 }

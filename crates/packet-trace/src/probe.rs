@@ -37,7 +37,7 @@ const DNS_QUERY: u8 = 0x01;
 const DNS_RESPONSE: u8 = 0x81;
 /// The base of a TCP probe's window size. The window's lower bits carry `Probe::number`, which tells successive
 /// probes apart.
-const FIRST_WINDOW: u16 = 32768;
+const BASE_WINDOW: u16 = 32768;
 
 /// The protocol of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ pub(crate) enum Role {
     Request,
     Reply,
     /// An ICMP error about the request.
-    Error,
+    IcmpError,
     /// A TCP reset or an ICMP error that rejects the server's reply to the probe.
     Abort,
 }
@@ -110,13 +110,13 @@ impl Probe {
     /// Builds the IP packet that opens the connection.
     pub(crate) fn request(&self) -> Vec<u8> {
         match self.protocol {
-            Protocol::Tcp => self.tcp(self.id, 0, SYN),
-            Protocol::Udp => self.dns(DNS_QUERY),
+            Protocol::Tcp => self.tcp_packet(self.id, 0, SYN),
+            Protocol::Udp => self.dns_packet(DNS_QUERY),
             Protocol::Icmp => {
                 let id = self.id.to_be_bytes();
                 // After type, code and checksum, `id` fills the identifier and sequence number, and then the data.
                 let echo = [[self.echo_request_type(), 0, 0, 0], id, id].concat();
-                ip_packet(self.source.ip(), self.destination.ip(), self.icmp(), self.pad(echo, 0))
+                ip_packet(self.source.ip(), self.destination.ip(), self.icmp_protocol(), self.pad(echo, 0))
             }
         }
     }
@@ -126,14 +126,14 @@ impl Probe {
         let reversed = Self { source: headers.destination, destination: headers.source, size: 0, ..*self };
         match self.protocol {
             // The server's sequence number is `!id`, so that the reply does not match the request's pattern.
-            Protocol::Tcp => reversed.tcp(!self.id, self.id.wrapping_add(1), SYN | ACK),
-            _ => reversed.dns(DNS_RESPONSE),
+            Protocol::Tcp => reversed.tcp_packet(!self.id, self.id.wrapping_add(1), SYN | ACK),
+            _ => reversed.dns_packet(DNS_RESPONSE),
         }
     }
 
     /// Builds the TCP reset that makes the server forget the probe.
     pub(crate) fn reset(&self) -> Vec<u8> {
-        self.tcp(self.id.wrapping_add(1), 0, RST)
+        self.tcp_packet(self.id.wrapping_add(1), 0, RST)
     }
 
     /// Returns the probe's connection, as conntrack knows it. `None` for ICMP.
@@ -159,19 +159,20 @@ impl Probe {
         let next_sequence = self.id.wrapping_add(1).to_be_bytes().to_vec();
         let request = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_SEQUENCE, id.clone())]),
-            Protocol::Udp => {
-                pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id()), (DNS_FLAGS, vec![DNS_QUERY])])
-            }
+            Protocol::Udp => pattern(
+                UDP,
+                [(DNS_FIRST_LABEL, self.dns_label()), (DNS_ID, self.dns_id()), (DNS_FLAGS, vec![DNS_QUERY])],
+            ),
             Protocol::Icmp => {
-                pattern(self.icmp(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
+                pattern(self.icmp_protocol(), [(ICMP_DATA, id.clone()), (ICMP_TYPE, vec![self.echo_request_type()])])
             }
         };
         // For UDP and ICMP, the reply's pattern also matches the request. The first matching pattern decides a packet's
         // role, so `signatures` must list the request's pattern before this one.
         let reply = match self.protocol {
             Protocol::Tcp => pattern(TCP, [(TCP_ACKNOWLEDGEMENT, next_sequence.clone())]),
-            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.label()), (DNS_ID, self.dns_id())]),
-            Protocol::Icmp => pattern(self.icmp(), [(ICMP_DATA, id)]),
+            Protocol::Udp => pattern(UDP, [(DNS_FIRST_LABEL, self.dns_label()), (DNS_ID, self.dns_id())]),
+            Protocol::Icmp => pattern(self.icmp_protocol(), [(ICMP_DATA, id)]),
         };
 
         let plain = |role, pattern| Signature { role, is_tunnelled: false, pattern };
@@ -182,8 +183,10 @@ impl Probe {
             let to_port = pattern(UDP, [(DESTINATION_PORT, self.source.port().to_be_bytes().to_vec())]);
             signatures.push(plain(Role::Reply, Pattern { destination: Some(self.source.ip()), ..to_port }));
         }
-        for (role, error_role, pattern) in [(Role::Request, Role::Error, request), (Role::Reply, Role::Abort, reply)] {
-            signatures.push(plain(error_role, self.enclose(&pattern, self.icmp(), ICMP_DATA)));
+        for (role, error_role, pattern) in
+            [(Role::Request, Role::IcmpError, request), (Role::Reply, Role::Abort, reply)]
+        {
+            signatures.push(plain(error_role, self.enclose(&pattern, self.icmp_protocol(), ICMP_DATA)));
             signatures.push(Signature {
                 role,
                 is_tunnelled: true,
@@ -204,7 +207,7 @@ impl Probe {
         pattern(protocol, inner.fields.iter().map(|(offset, bytes)| (start + offset, bytes.clone())))
     }
 
-    fn tcp(&self, sequence: u32, acknowledgement: u32, flags: u8) -> Vec<u8> {
+    fn tcp_packet(&self, sequence: u32, acknowledgement: u32, flags: u8) -> Vec<u8> {
         /// The option `mss 1460`. Some firewalls drop a SYN without it.
         const MSS: [u8; 4] = [2, 4, 0x05, 0xb4];
         const HEADER_WORDS: u8 = 6;
@@ -220,14 +223,14 @@ impl Probe {
     }
 
     /// Builds a DNS message with the question `ID.invalid IN A`.
-    fn dns(&self, flags: u8) -> Vec<u8> {
+    fn dns_packet(&self, flags: u8) -> Vec<u8> {
         const UDP_HEADER_LENGTH: u16 = 8;
         let mut message = self.dns_id();
         // The flags, one question and no records.
         message.extend([flags, 0, 0, 1, 0, 0, 0, 0]);
         message.extend(self.encoded_number());
-        message.push(self.label().len() as u8);
-        message.extend(self.label());
+        message.push(self.dns_label().len() as u8);
+        message.extend(self.dns_label());
         message.extend(b"\x07invalid\0\0\x01\0\x01");
         udp_packet(self.source, self.destination, &self.pad(message, UDP_HEADER_LENGTH))
     }
@@ -241,7 +244,7 @@ impl Probe {
     }
 
     fn encoded_number(&self) -> [u8; 2] {
-        let number = if self.protocol == Protocol::Tcp { FIRST_WINDOW | self.number } else { self.number };
+        let number = if self.protocol == Protocol::Tcp { BASE_WINDOW | self.number } else { self.number };
         number.to_be_bytes()
     }
 
@@ -251,7 +254,7 @@ impl Probe {
         self.id.to_be_bytes()[..2].to_vec()
     }
 
-    fn label(&self) -> Vec<u8> {
+    fn dns_label(&self) -> Vec<u8> {
         format!("{:08x}", self.id).into_bytes()
     }
 
@@ -260,7 +263,7 @@ impl Probe {
     }
 
     /// Returns the protocol number of ICMP or ICMPv6.
-    const fn icmp(&self) -> u8 {
+    const fn icmp_protocol(&self) -> u8 {
         if self.source.is_ipv6() { 58 } else { 1 }
     }
 

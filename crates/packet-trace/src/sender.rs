@@ -127,10 +127,10 @@ impl<'a> Arrival<'a> {
     /// The probe has another machine's source address, but that machine has not sent it. So replies and ICMP
     /// errors are dropped before they leave.
     pub(crate) fn stop_for(&self, signature: &Signature) -> Stop {
-        let is_answer = matches!(signature.role, Role::Reply | Role::Error);
+        let is_response = matches!(signature.role, Role::Reply | Role::IcmpError);
         // A reply that leaves through a tunnel has two signatures: plain, and then wrapped in VXLAN (`is_tunnelled`).
         // Drop only the form in which the reply would leave this host.
-        if is_answer && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
+        if is_response && signature.is_tunnelled == self.tunnel.is_some() { Stop::BeforeLeaving } else { Stop::Never }
     }
 }
 

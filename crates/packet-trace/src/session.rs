@@ -21,7 +21,7 @@ pub(crate) struct Session<'a> {
     signatures: Vec<Signature>,
     traced: Vec<TracedNamespace<'a>>,
     /// Descriptions of the places that this kernel cannot trace, such as the inside of bridges, for the user.
-    pub(crate) blind: Vec<String>,
+    pub(crate) blind_spots: Vec<String>,
 }
 
 struct TracedNamespace<'a> {
@@ -34,7 +34,7 @@ struct TracedNamespace<'a> {
 
 impl<'a> Session<'a> {
     pub(crate) const fn new(signatures: Vec<Signature>) -> Self {
-        Self { signatures, traced: Vec::new(), blind: Vec::new() }
+        Self { signatures, traced: Vec::new(), blind_spots: Vec::new() }
     }
 
     /// Begins to trace a network namespace.
@@ -48,11 +48,11 @@ impl<'a> Session<'a> {
         if namespace.is_host()
             && let Err(error) = tracer.watch_bridges()
         {
-            self.blind.push(format!("the inside of bridges: {error}"));
+            self.blind_spots.push(format!("the inside of bridges: {error}"));
         }
         let devices = Vec::from_iter(namespace.links.values().map(|link| link.name.clone()));
         if let Err(error) = tracer.watch_ingress(&devices) {
-            self.blind.push(format!("the ingress hook of devices: {error}"));
+            self.blind_spots.push(format!("the ingress hook of devices: {error}"));
         }
         self.traced.push(TracedNamespace { namespace, tracer, events: Vec::new() });
         Ok(())
@@ -61,7 +61,7 @@ impl<'a> Session<'a> {
     /// Drops the TCP resets and ICMP errors that `reject` rules send out of `link` in response to a probe.
     ///
     /// If the probe borrows another machine's source address, they would go to that machine, which has sent nothing.
-    pub(crate) fn stop_answers_at(&mut self, namespace: &Namespace, link: &Link) {
+    pub(crate) fn drop_rejections_at(&mut self, namespace: &Namespace, link: &Link) {
         if let Some(traced) = self.traced.iter_mut().find(|traced| std::ptr::eq(traced.namespace, namespace)) {
             // Ignore the error of a kernel without the egress hook. A TCP reset or ICMP error may then leave the link.
             // That is harmless: the receiver knows no such connection, and discards the packet.

@@ -21,7 +21,7 @@ pub(crate) struct StepList<'a> {
 }
 
 /// Formats an address with its port. ICMP has the port 0, which is left out.
-pub(crate) fn endpoint(address: SocketAddr) -> String {
+pub(crate) fn format_address(address: SocketAddr) -> String {
     if address.port() == 0 { address.ip().to_string() } else { address.to_string() }
 }
 
@@ -98,8 +98,10 @@ impl<'a> StepList<'a> {
         let old = before.checkpoint.headers;
         let new = after.checkpoint.headers;
         if new.destination != old.destination {
-            let mut target = endpoint(new.destination);
-            if let Some(container) = self.containers.iter().find(|one| one.addresses.contains(&new.destination.ip())) {
+            let mut target = format_address(new.destination);
+            if let Some(container) =
+                self.containers.iter().find(|container| container.addresses.contains(&new.destination.ip()))
+            {
                 target = format!("{} ({target})", container.name);
             }
             self.push(StepKind::Redirection, describe_redirection(before, &target)?);
@@ -136,9 +138,9 @@ pub(crate) fn describe_redirection(hop: &Hop<'_>, target: &str) -> Result<String
     // The trace reports a NAT rule with the verdict accept. An entry without a handle is a chain's policy.
     for rule in hop.rules.iter().filter(|rule| rule.action == Action::Accept && rule.handle.is_some()) {
         // Recognise the chains of published ports: cnm's chains in nftables, and `CNI-DN-…` in iptables.
-        let is_own =
+        let is_cnm_port_chain =
             rule.table_name() == "cnm" && ["publish", "ingress"].iter().any(|name| rule.chain.starts_with(name));
-        if is_own || rule.chain.starts_with("CNI-DN-") {
+        if is_cnm_port_chain || rule.chain.starts_with("CNI-DN-") {
             return Ok(format!("published port: redirected to {target}"));
         }
         let text = hop.namespace.print_rule(rule)?;

@@ -18,7 +18,7 @@ const SHARE_ADVICE: &str = "connect both containers to the same network";
 
 /// cnm's network options that drop packets on purpose. Each entry has the name prefix of the chain that implements the
 /// option, the option's name, and advice for the user.
-const OPTIONS: [(&str, &str, &str); 8] = [
+const DROPPING_OPTIONS: [(&str, &str, &str); 8] = [
     ("isolate-internal", "internal", INTERNAL_ADVICE),
     ("isolate-all", "internal", INTERNAL_ADVICE),
     ("isolate-icc", "icc=false", ICC_ADVICE),
@@ -31,7 +31,7 @@ const OPTIONS: [(&str, &str, &str); 8] = [
 const PUBLISH_ADVICE: &str = "publish the port and use the host's address, or connect the client to the same network";
 
 /// Prefixes of table and chain names, each with the program that creates such tables or chains.
-const OWNERS: [(&str, &str); 8] = [
+const PROGRAM_PREFIXES: [(&str, &str); 8] = [
     ("cnm", "cnm"),
     ("firewalld", "firewalld"),
     ("ufw", "ufw"),
@@ -64,9 +64,9 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
     }
 
     let callers = find_callers(hop, rule);
-    let option = OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
-    // `explain_refusal` handles a drop by cnm's rules for Kubernetes NetworkPolicies.
-    let mut cause = if let Some(cause) = super::policy::explain_refusal(hop)? {
+    let option =
+        DROPPING_OPTIONS.iter().find(|(chain, ..)| rule.table_name() == "cnm" && rule.chain.starts_with(chain));
+    let mut cause = if let Some(cause) = super::policy::explain_network_policy_drop(hop)? {
         cause
     } else if let Some((_, option, advice)) = option {
         Cause::new(CauseKind::Option, format!("the network's option {option}, in {location}")).with_advice(*advice)
@@ -76,7 +76,7 @@ pub(super) fn explain(path: &[Hop<'_>], hop: &Hop<'_>, protocol: Protocol) -> Re
         if let Some(caller) = callers.first() {
             location += &format!(" (from chain {}: {})", caller.chain, hop.namespace.print_rule(caller)?);
         }
-        let owner = find_owner(hop, rule);
+        let owner = find_managing_program(hop, rule);
         let text = format!("{} {}, in {location}", owner.unwrap_or("the firewall"), hop.namespace.place());
         // For a tunnelled packet, the firewall must allow the outer UDP packet.
         let protocol = if hop.is_tunnelled { Protocol::Udp } else { protocol };
@@ -125,7 +125,7 @@ fn explain_untraced(hop: &Hop<'_>) -> Cause {
 }
 
 /// Returns the program to which a rule or a chain's default policy belongs, if its table or chain shows that.
-fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
+fn find_managing_program(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
     if ADMINISTRATOR_CHAINS.contains(&rule.chain.as_str()) {
         return None;
     }
@@ -136,7 +136,7 @@ fn find_owner(hop: &Hop<'_>, rule: &MatchedRule) -> Option<&'static str> {
         return Some("ufw");
     }
     let names = [rule.table_name(), &rule.chain].map(str::to_ascii_lowercase);
-    let (_, owner) = OWNERS.iter().find(|(prefix, _)| names.iter().any(|name| name.starts_with(prefix)))?;
+    let (_, owner) = PROGRAM_PREFIXES.iter().find(|(prefix, _)| names.iter().any(|name| name.starts_with(prefix)))?;
     Some(owner)
 }
 

@@ -29,7 +29,7 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let next_hop = routed.map_or(Ok(Some(headers.destination.ip())), routing::next_hop)?;
     let receiver = namespaces.iter().find_map(|&namespace| Some((namespace, namespace.link_with(next_hop?)?)));
 
-    if let Some(cause) = examine_segment(host, [sender, receiver], headers.length) {
+    if let Some(cause) = examine_segment(host, sender, receiver, headers.length) {
         return Ok(cause);
     }
     if let Some(sender) = sender
@@ -79,9 +79,15 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     Ok(Cause::new(CauseKind::Unknown, text))
 }
 
-/// Looks for a link that cannot carry a packet of `length` bytes. Examines the sender's and the receiver's interface
-/// (`ends`), and the veths, bridge and tunnel between them.
-fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u32) -> Option<Cause> {
+/// Looks for a link that cannot carry a packet of `length` bytes. Examines the sender's and the receiver's interface,
+/// and the veths, bridge and tunnel between them. An interface is `None` if it was not found in the traced namespaces.
+fn examine_segment(
+    host: &Namespace,
+    sender: Option<Interface<'_>>,
+    receiver: Option<Interface<'_>>,
+    length: u32,
+) -> Option<Cause> {
+    let ends = [sender, receiver];
     let mut interfaces = Vec::from_iter(ends.into_iter().flatten());
     let mut ports = Vec::new();
     for (container, link) in ends.into_iter().flatten().filter(|(namespace, _)| !namespace.is_host()) {
@@ -96,8 +102,8 @@ fn examine_segment(host: &Namespace, ends: [Option<Interface<'_>>; 2], length: u
             return Some(Cause::new(CauseKind::Link, text).with_advice("cnm repair"));
         }
 
-        // A receiver (`ends[1]`) that is in no traced namespace may be on another host, behind the bridge's tunnel.
-        let is_for_other_host = ends[1].is_none() && veth.master != 0;
+        // A receiver that is in no traced namespace may be on another host, behind the bridge's tunnel.
+        let is_for_other_host = receiver.is_none() && veth.master != 0;
         if is_for_other_host {
             let is_tunnel = |link: &&Link| link.master == veth.master && matches!(link.kind, LinkKind::Vxlan(_));
             interfaces.extend(host.links.values().filter(is_tunnel).map(|tunnel| (host, tunnel)));
@@ -139,20 +145,22 @@ fn examine_neighbour(
         let protocol = if next_hop.is_ipv6() { "neighbour discovery" } else { "ARP" };
         let text = format!("the neighbour {next_hop} does not answer {protocol} on {place}");
         let mut cause = Cause::new(CauseKind::Neighbour, text);
-        if let Some((other, other_link)) = receiver
-            && namespace.is_host() != other.is_host()
-            && [link, other_link].iter().any(|link| matches!(link.kind, LinkKind::Macvlan { .. }))
+        if let Some((receiver_namespace, receiver_link)) = receiver
+            && namespace.is_host() != receiver_namespace.is_host()
+            && [link, receiver_link].iter().any(|link| matches!(link.kind, LinkKind::Macvlan { .. }))
         {
             cause = cause.with_advice("a host and its macvlan containers need the network's option hostAccess");
         }
         return Ok(Some(cause));
     };
 
-    if let Some((other, _)) = receiver
-        && other.links.values().all(|link| link.mac != Some(mac))
+    if let Some((receiver_namespace, _)) = receiver
+        && receiver_namespace.links.values().all(|link| link.mac != Some(mac))
     {
-        let text =
-            format!("the neighbour entry for {next_hop} on {place} is {mac}, which {} does not have", other.name);
+        let text = format!(
+            "the neighbour entry for {next_hop} on {place} is {mac}, which {} does not have",
+            receiver_namespace.name
+        );
         let advice = format!("run {}: ip neighbour delete {next_hop} dev {}", namespace.place(), link.name);
         return Ok(Some(Cause::new(CauseKind::Neighbour, text).with_advice(advice)));
     }

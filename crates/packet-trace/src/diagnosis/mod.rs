@@ -22,7 +22,7 @@ use crate::namespace::Namespace;
 use crate::path::Hop;
 use crate::probe::{Probe, Protocol, RST, TCP_FLAGS};
 use crate::report::{Cause, CauseKind};
-use crate::steps::endpoint;
+use crate::steps::format_address;
 
 /// Everything that was observed about a probe.
 pub(crate) struct Diagnosis<'a> {
@@ -36,10 +36,10 @@ pub(crate) struct Diagnosis<'a> {
     pub(crate) probe: Probe,
     pub(crate) send_error: Option<io::Error>,
     /// The hops of the probe itself, on its way to the server.
-    pub(crate) request: Vec<Hop<'a>>,
-    pub(crate) reply: Vec<Hop<'a>>,
+    pub(crate) request_hops: Vec<Hop<'a>>,
+    pub(crate) reply_hops: Vec<Hop<'a>>,
     /// The hops of an ICMP error that the probe has caused.
-    pub(crate) error: Vec<Hop<'a>>,
+    pub(crate) icmp_error_hops: Vec<Hop<'a>>,
 }
 
 impl<'a> Diagnosis<'a> {
@@ -48,29 +48,29 @@ impl<'a> Diagnosis<'a> {
         if self.is_accepted() {
             return Ok(self.examine_reply()?.map(|cause| Cause { is_for_reply: true, ..cause }));
         }
-        let cause = match self.request.last() {
-            // The probe has passed the input hook and was not dropped (`!is_final`), so examine the server.
-            Some(hop) if hop.is_delivered() && !hop.is_final() => server::explain(hop, self.probe.protocol)?,
-            _ => self.explain_loss(&self.request)?,
+        let cause = match self.request_hops.last() {
+            // The probe has passed the input hook and was not dropped, so examine the server.
+            Some(hop) if hop.is_delivered() && !hop.is_dropped() => server::explain(hop, self.probe.protocol)?,
+            _ => self.explain_loss(&self.request_hops)?,
         };
         Ok(Some(cause))
     }
 
     /// Whether the server has sent a reply other than a TCP reset.
     pub(crate) fn is_accepted(&self) -> bool {
-        !self.reply.is_empty() && self.find_reset().is_none()
+        !self.reply_hops.is_empty() && self.find_reset().is_none()
     }
 
     /// Returns the last hop of a UDP probe that has reached a server's socket, but got no reply.
     pub(crate) fn silent_udp_server(&self) -> Option<&Hop<'a>> {
-        if self.probe.protocol != Protocol::Udp || !self.reply.is_empty() || !self.error.is_empty() {
+        if self.probe.protocol != Protocol::Udp || !self.reply_hops.is_empty() || !self.icmp_error_hops.is_empty() {
             return None;
         }
-        self.request.last().filter(|hop| hop.is_delivered() && server::has_listener(hop, Protocol::Udp))
+        self.request_hops.last().filter(|hop| hop.is_delivered() && server::has_listener(hop, Protocol::Udp))
     }
 
     fn find_reset(&self) -> Option<&Hop<'a>> {
-        let hop = self.reply.iter().find(|hop| !hop.is_tunnelled)?;
+        let hop = self.reply_hops.iter().find(|hop| !hop.is_tunnelled)?;
         let is_reset = self.probe.protocol == Protocol::Tcp && hop.checkpoint.headers.transport[TCP_FLAGS] & RST != 0;
         is_reset.then_some(hop)
     }
@@ -79,18 +79,18 @@ impl<'a> Diagnosis<'a> {
     fn examine_reply(&self) -> Result<Option<Cause>, Error> {
         // If the probe imitates another machine's packet, the trace drops the reply on purpose before it leaves the
         // host (`is_stopped`). Such a reply is not lost.
-        let Some(last) = self.reply.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
-            return self.explain_loss(&self.reply).map(Some);
+        let Some(last) = self.reply_hops.iter().rfind(|hop| hop.is_delivered() || hop.checkpoint.is_stopped) else {
+            return self.explain_loss(&self.reply_hops).map(Some);
         };
 
-        let headers = self.reply.iter().rfind(|hop| !hop.is_tunnelled).unwrap_or(last).checkpoint.headers;
+        let headers = self.reply_hops.iter().rfind(|hop| !hop.is_tunnelled).unwrap_or(last).checkpoint.headers;
         if headers.source != self.probe.destination || headers.destination != self.probe.source {
             let text = format!(
                 "the reply goes from {} to {}, but the client expects it from {} to {}",
-                endpoint(headers.source),
-                endpoint(headers.destination),
-                endpoint(self.probe.destination),
-                endpoint(self.probe.source)
+                format_address(headers.source),
+                format_address(headers.destination),
+                format_address(self.probe.destination),
+                format_address(self.probe.source)
             );
             let advice = "route the reply through the host that has translated the request (NAT), and do not \
                 exempt the reply from connection tracking";
@@ -103,7 +103,7 @@ impl<'a> Diagnosis<'a> {
             let text = format!(
                 "the request has arrived at {}, but the reply takes {}; the network there may drop a packet from {}",
                 arrival.name,
-                routing::describe_exit(&self.reply)?,
+                routing::describe_exit(&self.reply_hops)?,
                 last.checkpoint.headers.source.ip()
             );
             let advice = format!("route replies back through {}, by a connection mark and an `ip rule`", arrival.name);
@@ -138,8 +138,8 @@ impl<'a> Diagnosis<'a> {
             }
             _ => {
                 let cause = link::explain(path, hop, self.namespaces)?;
-                let answer = if cause.kind == CauseKind::Unknown { self.explain_answer() } else { None };
-                Ok(answer.unwrap_or(cause))
+                let rejection = if cause.kind == CauseKind::Unknown { self.explain_rejection() } else { None };
+                Ok(rejection.unwrap_or(cause))
             }
         }
     }
@@ -150,8 +150,7 @@ impl<'a> Diagnosis<'a> {
             let text =
                 format!("the packet does not get from {} to the firewall; `tc` filters are not traced", link.name);
             let links = [Some(link), self.origin.links.get(&link.master)];
-            // The length 0 skips the MTU check.
-            let fault = links.into_iter().flatten().find_map(|link| find_link_fault(self.origin, link, 0));
+            let fault = links.into_iter().flatten().find_map(|link| find_link_down(self.origin, link));
             return Ok(fault.unwrap_or(Cause::new(CauseKind::Unknown, text)));
         }
 
@@ -159,7 +158,7 @@ impl<'a> Diagnosis<'a> {
         let packet =
             Packet { from: Some((self.probe.source.ip(), 0, "lo")), ..Packet::to(self.probe.destination.ip()) };
         let Some(route) = self.origin.routing_table()?.route(packet)? else {
-            return routing::explain_refusal(self.origin, packet, self.origin);
+            return routing::explain_missing_route(self.origin, packet, self.origin);
         };
         let Some(error) = &self.send_error else {
             return Ok(Cause::new(
@@ -178,7 +177,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Explains a TCP reset or an ICMP error whose sender is not traced, such as another machine.
-    fn explain_answer(&self) -> Option<Cause> {
+    fn explain_rejection(&self) -> Option<Cause> {
         let Some(reset) = self.find_reset() else { return self.explain_icmp_error() };
         let server = reset.checkpoint.headers.source;
         let text = format!("{server} refuses the connection: no server listens there, or a firewall rejects it");
@@ -186,7 +185,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn explain_icmp_error(&self) -> Option<Cause> {
-        let hop = self.error.first()?;
+        let hop = self.icmp_error_hops.first()?;
         let headers = hop.checkpoint.headers;
         let [kind, code, _, _, _, _, mtu_high, mtu_low, ..] = headers.transport;
         // An error without an input link (0) comes from the traced namespace itself.
@@ -215,8 +214,24 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-/// Returns why a link cannot carry a packet of this length.
+/// Returns why a link cannot carry a packet of this length, or `None` if it can.
 fn find_link_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Cause> {
+    if let Some(cause) = find_link_down(namespace, link) {
+        return Some(cause);
+    }
+    if length > link.mtu {
+        let place = format!("{} {}", link.name, namespace.place());
+        let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
+        return Some(
+            Cause::new(CauseKind::Mtu, text)
+                .with_advice("send smaller packets, or give all links on the path the same MTU"),
+        );
+    }
+    None
+}
+
+/// Returns a cause if a link is down or has no carrier.
+fn find_link_down(namespace: &Namespace, link: &Link) -> Option<Cause> {
     const IF_OPER_DOWN: u8 = 2;
     const IF_OPER_LOWERLAYERDOWN: u8 = 3;
     let place = format!("{} {}", link.name, namespace.place());
@@ -228,13 +243,6 @@ fn find_link_fault(namespace: &Namespace, link: &Link, length: u32) -> Option<Ca
         return Some(
             Cause::new(CauseKind::Link, format!("the link {place} has no carrier"))
                 .with_advice("check the link's other end: its cable, veth peer, parent link or bridge ports"),
-        );
-    }
-    if length > link.mtu {
-        let text = format!("the packet is too large: it has {length} bytes, and the MTU of {place} is {}", link.mtu);
-        return Some(
-            Cause::new(CauseKind::Mtu, text)
-                .with_advice("send smaller packets, or give all links on the path the same MTU"),
         );
     }
     None

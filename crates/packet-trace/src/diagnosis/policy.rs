@@ -28,11 +28,12 @@ pub(crate) fn describe_permits(hop: &Hop<'_>) -> Result<Vec<String>, Error> {
 }
 
 /// Returns the cause if a pod's policies have refused the packet in this hop.
-pub(super) fn explain_refusal(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
+pub(super) fn explain_network_policy_drop(hop: &Hop<'_>) -> Result<Option<Cause>, Error> {
     let Some(decision) = decisions(hop)?.pop().filter(|decision| decision.allowed_by.is_none()) else {
         return Ok(None);
     };
     let direction = decision.direction;
+    // `cnm trace` prints this text after "DROPPED by".
     let text = format!("a policy: {}, and no {direction} rule allows the connection", describe_isolation(&decision));
     let advice = format!("add an {direction} rule for this connection to a policy that selects the pod");
     Ok(Some(Cause::new(CauseKind::Firewall, text).with_advice(advice)))

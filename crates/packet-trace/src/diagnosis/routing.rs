@@ -9,8 +9,8 @@ use cni::Error;
 use linux::routing_table::Packet;
 use netfilter::tracer::{HookPoint, Layer, Position};
 
-use super::find_link_fault;
 use super::firewall::INTERNAL_ADVICE;
+use super::{find_link_down, find_link_fault};
 use crate::namespace::Namespace;
 use crate::path::{Hop, routed_hops};
 use crate::report::{Cause, CauseKind};
@@ -75,7 +75,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     }
 
     let Some(route) = namespace.routing_table()?.route(packet)? else {
-        return explain_refusal(namespace, packet, origin);
+        return explain_missing_route(namespace, packet, origin);
     };
     // Unlike with IPv4, an IPv6 route lookup succeeds even if forwarding is off.
     if !is_local && packet.to.is_ipv6() && namespace.read_proc(&format!("sys/{IPV6_FORWARDING}")) == "0" {
@@ -97,14 +97,17 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
 const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or program that has switched it off";
 
 /// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
-pub(crate) fn explain_refusal(namespace: &Namespace, packet: Packet<'_>, origin: &Namespace) -> Result<Cause, Error> {
+pub(crate) fn explain_missing_route(
+    namespace: &Namespace,
+    packet: Packet<'_>,
+    origin: &Namespace,
+) -> Result<Cause, Error> {
     // The real cause may be a link that is down, because the kernel deletes the routes of such a link. Examine the
     // link in the destination's subnet, or else a container's only link besides `lo`.
     let is_only_link = |name: &str| !namespace.is_host() && namespace.links.len() == 2 && name != "lo";
     let link =
         namespace.link_to_neighbour(packet.to).or(namespace.links.values().find(|link| is_only_link(&link.name)));
-    // The packet length 0 skips the MTU check.
-    if let Some(cause) = link.filter(|link| !link.up).and_then(|link| find_link_fault(namespace, link, 0)) {
+    if let Some(cause) = link.filter(|link| !link.up).and_then(|link| find_link_down(namespace, link)) {
         return Ok(cause);
     }
 

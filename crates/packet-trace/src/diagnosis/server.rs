@@ -36,14 +36,14 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
             return Ok(Cause::new(CauseKind::Server, format!("no server listens on {port} {place}{unpublished}")));
         }
         let text = format!("the server for {port} {place} listens only on {}", addresses.join(" and "));
-        let any = if destination.is_ipv6() { "::" } else { "0.0.0.0" };
-        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {any}")));
+        let wildcard = if destination.is_ipv6() { "::" } else { "0.0.0.0" };
+        return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {wildcard}")));
     }
 
     // Check that the reply has a route. The input link 0, `lo`, stands for a locally generated packet.
     let reply = Packet { from: Some((destination.ip(), 0, "lo")), ..Packet::to(hop.checkpoint.headers.source.ip()) };
     if namespace.routing_table()?.route(reply)?.is_none() {
-        return Ok(Cause { is_for_reply: true, ..routing::explain_refusal(namespace, reply, namespace)? });
+        return Ok(Cause { is_for_reply: true, ..routing::explain_missing_route(namespace, reply, namespace)? });
     }
     if protocol != Protocol::Icmp {
         let text = format!(
