@@ -13,17 +13,17 @@ const NESTED: u16 = 0x8000;
 pub struct Batch {
     pub(crate) bytes: Vec<u8>,
     /// Offset of the message being written.
-    start: usize,
+    message_start: usize,
     /// The sequence number of the first message.
-    pub(crate) first: u32,
+    pub(crate) first_sequence: u32,
     /// The sequence number that the next message will get.
-    pub(crate) next: u32,
+    pub(crate) next_sequence: u32,
 }
 
 impl Batch {
-    /// Returns an empty batch. `first` is the sequence number of its first message.
-    pub(crate) const fn new(first: u32) -> Self {
-        Self { bytes: Vec::new(), start: 0, first, next: first }
+    /// Returns an empty batch.
+    pub(crate) const fn new(first_sequence: u32) -> Self {
+        Self { bytes: Vec::new(), message_start: 0, first_sequence, next_sequence: first_sequence }
     }
 
     /// Begins a message and returns its sequence number. Attributes that are added until the next call belong to it.
@@ -31,9 +31,9 @@ impl Batch {
     /// `kind` is `nlmsg_type`, for example `RTM_NEWLINK`. `NLM_F_REQUEST` is always set. `header` is the fixed header
     /// of the netlink family, for example `struct ifinfomsg`.
     pub fn message(&mut self, kind: u16, flags: u16, header: &[u8]) -> u32 {
-        let sequence = self.next;
-        self.next = self.next.wrapping_add(1);
-        self.start = self.bytes.len();
+        let sequence = self.next_sequence;
+        self.next_sequence = self.next_sequence.wrapping_add(1);
+        self.message_start = self.bytes.len();
         // `struct nlmsghdr`: the length (which `pad` fills in), type, flags, sequence number and port id (0).
         self.bytes.extend_from_slice(&0u32.to_ne_bytes());
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
@@ -52,7 +52,7 @@ impl Batch {
     /// Adds flags to the message that was begun last.
     pub fn add_flags(&mut self, flags: u16) {
         // `nlmsg_flags` is at offset 6 of the header.
-        let at = self.start + 6;
+        let at = self.message_start + 6;
         let flags = read_u16(&self.bytes[at..]) | flags;
         self.bytes[at..at + 2].copy_from_slice(&flags.to_ne_bytes());
     }
@@ -66,7 +66,7 @@ impl Batch {
     /// Number of messages.
     #[must_use]
     pub const fn count(&self) -> usize {
-        self.next.wrapping_sub(self.first) as usize
+        self.next_sequence.wrapping_sub(self.first_sequence) as usize
     }
 
     /// Adds an attribute. A value of more than 65,531 bytes is cut off.
@@ -138,7 +138,7 @@ impl Batch {
     /// Aligns the end of the message to 4 bytes and updates its length (`nlmsg_len`).
     fn pad(&mut self) {
         self.bytes.resize(aligned(self.bytes.len()), 0);
-        let length = u32::try_from(self.bytes.len() - self.start).unwrap_or(u32::MAX);
-        self.bytes[self.start..self.start + 4].copy_from_slice(&length.to_ne_bytes());
+        let length = u32::try_from(self.bytes.len() - self.message_start).unwrap_or(u32::MAX);
+        self.bytes[self.message_start..self.message_start + 4].copy_from_slice(&length.to_ne_bytes());
     }
 }

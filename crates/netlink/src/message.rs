@@ -8,7 +8,7 @@ pub(crate) const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
 const NLMSGERR_ATTR_MSG: u16 = 1;
 /// Length of `struct nlmsghdr`.
-pub(crate) const HEADER: usize = 16;
+pub(crate) const HEADER_LENGTH: usize = 16;
 /// `NLA_TYPE_MASK`: the type of an attribute without `NLA_F_NESTED` and `NLA_F_NET_BYTEORDER`.
 const TYPE_MASK: u16 = 0x3fff;
 
@@ -31,33 +31,33 @@ pub struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Returns the message's attributes. `header` is the length of the fixed header before them, for example of `struct
-    /// ifinfomsg`.
-    pub fn attributes(&self, header: usize) -> Attributes<'a> {
-        Attributes { bytes: self.payload.get(aligned(header)..).unwrap_or_default() }
+    /// Returns the message's attributes. `header_length` is the length of the fixed header before them, for example of
+    /// `struct ifinfomsg`.
+    pub fn attributes(&self, header_length: usize) -> Attributes<'a> {
+        Attributes { bytes: self.payload.get(aligned(header_length)..).unwrap_or_default() }
     }
 
     /// Returns the fixed header and the attributes. `None` if the message has another type than `kind`, or is shorter
     /// than the header.
-    pub fn parts(&self, kind: u16, header: usize) -> Option<(&'a [u8], Attributes<'a>)> {
+    pub fn parts(&self, kind: u16, header_length: usize) -> Option<(&'a [u8], Attributes<'a>)> {
         if self.kind != kind {
             return None;
         }
-        let bytes = self.payload.get(..header)?;
-        Some((bytes, self.attributes(header)))
+        let bytes = self.payload.get(..header_length)?;
+        Some((bytes, self.attributes(header_length)))
     }
 }
 
 /// Returns the messages in a datagram.
 pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
-        let header = datagram.get(..HEADER)?;
-        let size = (read_u32(header) as usize).clamp(HEADER, datagram.len());
+        let header = datagram.get(..HEADER_LENGTH)?;
+        let size = (read_u32(header) as usize).clamp(HEADER_LENGTH, datagram.len());
         let message = Message {
             kind: read_u16(&header[4..]),
             flags: read_u16(&header[6..]),
             sequence: read_u32(&header[8..]),
-            payload: &datagram[HEADER..size],
+            payload: &datagram[HEADER_LENGTH..size],
         };
         datagram = datagram.get(aligned(size)..).unwrap_or_default();
         Some(message)
@@ -123,13 +123,14 @@ pub fn acknowledgement(message: &Message<'_>) -> Option<Result<(), Refusal>> {
     }
 
     // The attributes follow the errno and, in an error, the echoed request or only its header.
-    let request = read_u32(message.payload.get(4..).unwrap_or_default()) as usize;
-    let skip = match message.kind {
-        NLMSG_DONE => 4,
-        _ if message.flags & flags::CAPPED != 0 => 4 + HEADER,
-        _ => 4 + aligned(request),
+    const ERRNO_LENGTH: usize = 4;
+    let request_length = read_u32(message.payload.get(ERRNO_LENGTH..).unwrap_or_default()) as usize;
+    let attributes_offset = match message.kind {
+        NLMSG_DONE => ERRNO_LENGTH,
+        _ if message.flags & flags::CAPPED != 0 => ERRNO_LENGTH + HEADER_LENGTH,
+        _ => ERRNO_LENGTH + aligned(request_length),
     };
-    let text = match message.payload.get(skip..) {
+    let text = match message.payload.get(attributes_offset..) {
         Some(bytes) if message.flags & flags::ACK_TLVS != 0 => {
             Attributes::inside(bytes).find(NLMSGERR_ATTR_MSG).map(read_text)
         }

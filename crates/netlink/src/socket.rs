@@ -21,10 +21,10 @@ pub const NETFILTER: isize = protocols::NETLINK_NETFILTER;
 
 /// Size of the buffer for received datagrams. The kernel sends at most 32 KiB at once, or one object that is larger: a
 /// link can have alternative names of 64 KiB.
-const RECEIVE_BUFFER: usize = 72 * 1024;
+const DATAGRAM_BUFFER_SIZE: usize = 72 * 1024;
 /// Size of the socket's receive queue (`SO_RCVBUF`). All replies to one batch must fit, because the kernel drops the
 /// rest.
-const SOCKET_BUFFER: usize = 1 << 20;
+const RECEIVE_QUEUE_SIZE: usize = 1 << 20;
 /// How often [`Netlink::dump`] tries again if objects change while the kernel lists them.
 const DUMP_TRIES: usize = 10;
 /// How many interrupted dumps [`Netlink::dump_changing`] merges at most.
@@ -52,9 +52,9 @@ impl Netlink {
         let _ = socket.set_netlink_get_strict_chk(true);
         // Enlarge the receive queue, because `net.core.rmem_default` may be small. Only root on the host may exceed
         // `net.core.rmem_max` (`SO_RCVBUFFORCE`), so fall back to `SO_RCVBUF`.
-        let _ =
-            setsockopt(&socket, RcvBufForce, &SOCKET_BUFFER).or_else(|_| setsockopt(&socket, RcvBuf, &SOCKET_BUFFER));
-        Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(RECEIVE_BUFFER) })
+        let _ = setsockopt(&socket, RcvBufForce, &RECEIVE_QUEUE_SIZE)
+            .or_else(|_| setsockopt(&socket, RcvBuf, &RECEIVE_QUEUE_SIZE));
+        Ok(Self { socket, sequence: 1, buffer: Vec::with_capacity(DATAGRAM_BUFFER_SIZE) })
     }
 
     /// Joins a multicast group. [`Netlink::receive_now`] returns its events.
@@ -86,7 +86,7 @@ impl Netlink {
 
     /// Sends a batch. The caller receives the replies with [`Netlink::receive`].
     pub fn send(&mut self, batch: &Batch) -> io::Result<()> {
-        self.sequence = batch.next;
+        self.sequence = batch.next_sequence;
         let sent = match self.socket.send(&batch.bytes, 0) {
             Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
                 // The batch is larger than the send buffer. Ignore EPERM: only root on the host may exceed
@@ -177,7 +177,7 @@ impl Netlink {
         while missing > 0 && has_received {
             has_received = self.receive_now(|message| {
                 // An index beyond this batch belongs to a late reply to an earlier request.
-                let index = message.sequence.wrapping_sub(batch.first) as usize;
+                let index = message.sequence.wrapping_sub(batch.first_sequence) as usize;
                 if index < replies.len() {
                     match acknowledgement(&message) {
                         Some(reply) => {
@@ -192,8 +192,8 @@ impl Netlink {
             })?;
         }
 
-        let first = if missing > 0 { replies.first().cloned().flatten() } else { None };
-        let replies = replies.into_iter().map(|reply| reply.or_else(|| first.clone()));
+        let first_reply = if missing > 0 { replies.first().cloned().flatten() } else { None };
+        let replies = replies.into_iter().map(|reply| reply.or_else(|| first_reply.clone()));
         replies.map(|reply| reply.ok_or_else(no_reply)).collect()
     }
 
@@ -210,7 +210,7 @@ impl Netlink {
         let mut reply = None;
         while reply.is_none() {
             self.receive(|message| {
-                if message.sequence == batch.first && reply.is_none() {
+                if message.sequence == batch.first_sequence && reply.is_none() {
                     reply = Some(match acknowledgement(&message) {
                         Some(Err(refusal)) => Err(refusal),
                         Some(Ok(())) => Ok(None),
@@ -286,7 +286,7 @@ impl Netlink {
         let mut done = None;
         while done.is_none() {
             self.receive(|message| {
-                if message.sequence == batch.first {
+                if message.sequence == batch.first_sequence {
                     interrupted |= message.flags & flags::DUMP_INTR != 0;
                     match acknowledgement(&message) {
                         Some(reply) => done = Some(reply),

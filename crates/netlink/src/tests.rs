@@ -5,7 +5,7 @@ use nix::sys::socket::sockopt::RcvBuf;
 use nix::sys::socket::{getsockopt, setsockopt};
 
 use super::*;
-use crate::message::{HEADER, NLMSG_ERROR};
+use crate::message::{HEADER_LENGTH, NLMSG_ERROR};
 
 #[test]
 fn a_message_length_includes_padding_and_an_attribute_length_does_not() {
@@ -42,7 +42,7 @@ fn attributes_are_parsed_until_the_first_invalid_one() {
 #[test]
 fn an_error_has_the_errno_and_text_of_the_kernel() {
     let mut payload = (-17i32).to_ne_bytes().to_vec();
-    payload.extend_from_slice(&[0; HEADER]);
+    payload.extend_from_slice(&[0; HEADER_LENGTH]);
     payload.extend_from_slice(&[9, 0, 1, 0, b't', b'a', b'k', b'e', 0, 0, 0, 0]);
     let message = |flags| Message { kind: NLMSG_ERROR, flags, sequence: 1, payload: &payload };
     let refused = |text: &str| Some(Err(Refusal { errno: 17, message: text.into() }));

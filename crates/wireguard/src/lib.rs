@@ -21,7 +21,7 @@ const CTRL_CMD_GETFAMILY: u8 = 3;
 const CTRL_ATTR_FAMILY_ID: u16 = 1;
 const CTRL_ATTR_FAMILY_NAME: u16 = 2;
 /// Length of `struct genlmsghdr`.
-const HEADER: usize = 4;
+const HEADER_LENGTH: usize = 4;
 
 const WG_GENL_VERSION: u8 = 1;
 const WG_CMD_GET_DEVICE: u8 = 0;
@@ -43,13 +43,15 @@ const WGPEER_A_ALLOWEDIPS: u16 = 9;
 const WGALLOWEDIP_A_FAMILY: u16 = 1;
 const WGALLOWEDIP_A_IPADDR: u16 = 2;
 const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
+/// The attribute type of each entry in a list of peers or allowed IPs.
+const LIST_ENTRY: u16 = 0;
 
 /// Address families, as 16 bits.
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
 
 /// How many peers are written with one message. A nested attribute is limited to 64 KiB.
-const MAX_PEERS: usize = 100;
+const PEERS_PER_MESSAGE: usize = 100;
 
 /// A generic netlink socket for configuring WireGuard devices.
 pub struct WireGuard {
@@ -109,7 +111,7 @@ impl WireGuard {
         batch.message(CONTROLLER, 0, &[CTRL_CMD_GETFAMILY, 1, 0, 0]);
         batch.text(CTRL_ATTR_FAMILY_NAME, "wireguard");
 
-        let family = |message: &Message<'_>| message.attributes(HEADER).find(CTRL_ATTR_FAMILY_ID).map(read_u16);
+        let family = |message: &Message<'_>| message.attributes(HEADER_LENGTH).find(CTRL_ATTR_FAMILY_ID).map(read_u16);
         match socket.ask(&batch, family).map_err(failed)? {
             Ok(Some(family)) => Ok(Self { socket, family }),
             Ok(None) => Err(KernelError::other(
@@ -129,7 +131,7 @@ impl WireGuard {
         };
 
         let mut settings = Settings { public_key: None, port: 0, peers: BTreeMap::new() };
-        let parts = socket.dump(request, |parts: &mut Vec<Settings>, message| parts.push(parse(&message)));
+        let parts = socket.dump(request, |parts: &mut Vec<Settings>, message| parts.push(parse_settings(&message)));
         for part in parts.map_err(|refusal| refused(format!("read the peers of {device}"), refusal))? {
             // Only the dump's first message has the device's key and port. The others yield `None` and 0.
             settings.public_key = settings.public_key.or(part.public_key);
@@ -159,11 +161,10 @@ impl WireGuard {
 
     /// Adds, updates or removes peers of a device.
     pub fn change_peers(&mut self, device: &str, changes: &[(PublicKey, PeerChange)]) -> Result<(), KernelError> {
-        for chunk in changes.chunks(MAX_PEERS) {
+        for chunk in changes.chunks(PEERS_PER_MESSAGE) {
             self.write(device, &format!("change the peers of {device}"), |batch| {
                 batch.nest(WGDEVICE_A_PEERS, |peers| {
-                    // The entries of WireGuard's lists have the attribute type 0.
-                    chunk.iter().for_each(|(key, change)| peers.nest(0, |peer| change.write(key, peer)));
+                    chunk.iter().for_each(|(key, change)| peers.nest(LIST_ENTRY, |peer| change.write(key, peer)));
                 });
             })?;
         }
@@ -199,7 +200,7 @@ impl PeerChange {
             peer.u32(WGPEER_A_FLAGS, WGPEER_F_REPLACE_ALLOWEDIPS);
             peer.nest(WGPEER_A_ALLOWEDIPS, |list| {
                 for address in addresses {
-                    list.nest(0, |entry| {
+                    list.nest(LIST_ENTRY, |entry| {
                         let family = if address.addr().is_ipv6() { AF_INET6 } else { AF_INET };
                         entry.attribute(WGALLOWEDIP_A_FAMILY, &family.to_ne_bytes());
                         entry.ip(WGALLOWEDIP_A_IPADDR, address.addr());
@@ -211,8 +212,8 @@ impl PeerChange {
     }
 }
 
-fn parse(message: &Message<'_>) -> Settings {
-    let attributes = message.attributes(HEADER);
+fn parse_settings(message: &Message<'_>) -> Settings {
+    let attributes = message.attributes(HEADER_LENGTH);
     let peers = Attributes::inside(attributes.find(WGDEVICE_A_PEERS).unwrap_or_default());
     Settings {
         public_key: parse_key(attributes, WGDEVICE_A_PUBLIC_KEY).map(PublicKey),
@@ -227,13 +228,13 @@ fn parse_peer(attributes: Attributes<'_>) -> Option<(PublicKey, Peer)> {
         preshared_key: parse_key(attributes, WGPEER_A_PRESHARED_KEY).unwrap_or_default(),
         endpoint: attributes.find(WGPEER_A_ENDPOINT).and_then(parse_endpoint),
         keepalive: attributes.find(WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL).map_or(0, read_u16),
-        addresses: allowed.filter_map(|(_, entry)| parse_allowed(Attributes::inside(entry))).collect(),
+        addresses: allowed.filter_map(|(_, entry)| parse_allowed_ip(Attributes::inside(entry))).collect(),
         handshake: attributes.find(WGPEER_A_LAST_HANDSHAKE_TIME).and_then(time_since),
     };
     Some((PublicKey(parse_key(attributes, WGPEER_A_PUBLIC_KEY)?), peer))
 }
 
-fn parse_allowed(entry: Attributes<'_>) -> Option<IpNet> {
+fn parse_allowed_ip(entry: Attributes<'_>) -> Option<IpNet> {
     let octets = entry.find(WGALLOWEDIP_A_IPADDR)?;
     let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
     let address = v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()?;
