@@ -1,0 +1,190 @@
+//! Deletes a network's or an endpoint's chains and set elements from cnm's nftables tables, for DEL and GC.
+//!
+//! A *shared chain* has the rules for one interface or subnet. Its *owners* are the networks and endpoints that need
+//! it, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. The chain is deleted with its last owner.
+//! So are its *accept rules*: cnm's rules for the chain's subnet in other programs' firewalls.
+
+use std::collections::HashSet;
+
+use model::{Intent, KernelError, Owner, OwnerTag};
+
+use super::snapshot::{has_same_range_and_verdict, look_up};
+use crate::foreign::forward_accept::ForwardAccept;
+use crate::foreign::{other_tables, records};
+use crate::nftables::definition::{CHAIN_OWNERS, INET, SharedChain};
+use crate::nftables::features::spoof_check::port_element;
+use crate::nftables::required::{ENDPOINT_SETS, KINDS, RequiredObjects, endpoint_elements};
+use crate::wire::{Element, MAX_STEPS, Nft, Reply, Request, Set, Step};
+
+/// Selects set elements by their owner: the network or endpoint whose hashes (`OwnerTag`) begin the element's comment.
+pub(crate) type OwnerFilter<'a> = &'a dyn Fn(&OwnerTag) -> bool;
+
+/// Deletes the set elements that restrict a container to its MAC address (`macspoofchk`).
+///
+/// `known` describes the rules that ADD has installed, if the caller knows them. The elements can then usually be
+/// looked up by key, without a dump of the sets.
+pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Intent]>) -> Result<(), KernelError> {
+    let tag = owner.tag();
+    let is_endpoint_tag = |other: &OwnerTag| *other == tag;
+    if let Some(intents) = known {
+        // Try to find the elements by key. This misses an element if ADD has used another MAC address, for example. So
+        // also look up `port`, whose key is only the veth's name. If the look-ups find only some of the elements,
+        // `delete_elements` searches the whole sets.
+        let port = port_element(owner, &owner.host_link());
+        let elements = endpoint_elements(owner, intents);
+        let requests: Vec<Request<'_>> = std::iter::once(&port).chain(&elements).map(Request::Element).collect();
+        let replies = nft.ask(&requests)?.replies;
+
+        if !replies.iter().any(Reply::exists) {
+            return Ok(());
+        }
+        if !elements.is_empty() && replies.iter().all(Reply::exists) {
+            return delete_existing(nft, &elements, &is_endpoint_tag);
+        }
+    }
+    delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
+}
+
+/// Plans to delete the accept rules of the given subnets in iptables.
+pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
+
+/// For GC: deletes the `macspoofchk` set elements of `network`'s endpoints, except for the endpoints in `valid`. Also
+/// deletes cnm's interface and subnet chains that no network uses.
+pub(crate) fn remove_invalid(
+    nft: &mut Nft,
+    network: &str,
+    valid: &HashSet<OwnerTag>,
+    delete_accepts: DeleteAccepts<'_>,
+) -> Result<(), KernelError> {
+    let network = OwnerTag::network_hash(network);
+    delete_elements(nft, &ENDPOINT_SETS, &|tag| tag.network == network && !valid.contains(tag))?;
+    // A process that runs GC for many networks can skip this search while the ruleset is unchanged.
+    nft.once_per_generation("delete unused chains", |nft| delete_unused_chains(nft, delete_accepts))
+}
+
+/// Deletes the shared chains that no network uses.
+fn delete_unused_chains(nft: &mut Nft, delete_accepts: DeleteAccepts<'_>) -> Result<(), KernelError> {
+    let mut is_complete = false;
+    while !is_complete {
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let chains = nft.chains(Some(INET))?;
+            let names = chains.iter().filter(|chain| chain.hook.is_none()).map(|chain| chain.name.as_str());
+            let unused = unused_chains(names, &nft.shared_elements(&CHAIN_OWNERS)?);
+            let steps = plan_deletion(nft, Vec::new(), unused, delete_accepts)?;
+            is_complete = steps.is_empty();
+            Ok((Some(generation), steps))
+        })?;
+    }
+    Ok(())
+}
+
+/// Deletes the selected elements of the given sets.
+pub(crate) fn delete_elements(
+    nft: &mut Nft,
+    sets: &[&'static Set],
+    select: OwnerFilter<'_>,
+) -> Result<(), KernelError> {
+    let mut elements = nft.elements(sets)?;
+    elements.retain(|element| has_selected_owner(element, select));
+    delete_existing(nft, &elements, select)
+}
+
+/// Whether `select` accepts the network or endpoint that the set element's comment names.
+pub(crate) fn has_selected_owner(element: &Element, select: OwnerFilter<'_>) -> bool {
+    OwnerTag::read(&element.comment).is_some_and(|tag| select(&tag))
+}
+
+/// Deletes the given elements, if they still exist and `select` accepts the network or endpoint in their comment.
+fn delete_existing(nft: &mut Nft, elements: &[Element], select: OwnerFilter<'_>) -> Result<(), KernelError> {
+    for chunk in elements.chunks(MAX_STEPS) {
+        let requests: Vec<Request<'_>> = chunk.iter().map(Request::Element).collect();
+        nft.transact(|nft| {
+            let existing = nft.ask(&requests)?.replies.into_iter().filter_map(Reply::element);
+            // Send no generation id: the deletion stays correct even if other parts of the ruleset change meanwhile.
+            Ok((
+                None,
+                existing.filter(|element| has_selected_owner(element, select)).map(Step::DeleteElement).collect(),
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+/// Removes the selected networks or endpoints from the map `CHAIN_OWNERS`, and deletes each chain that loses its last
+/// owner.
+pub(crate) fn delete_owners(
+    nft: &mut Nft,
+    select: OwnerFilter<'_>,
+    delete_accepts: DeleteAccepts<'_>,
+) -> Result<(), KernelError> {
+    delete_owner_elements(nft, &|chain_owner| has_selected_owner(chain_owner, select), delete_accepts)
+}
+
+/// Like [`delete_owners`], but `select` sees the whole element of [`CHAIN_OWNERS`], not only the `OwnerTag` in its
+/// comment.
+pub(crate) fn delete_owner_elements(
+    nft: &mut Nft,
+    select: &dyn Fn(&Element) -> bool,
+    delete_accepts: DeleteAccepts<'_>,
+) -> Result<(), KernelError> {
+    let mut is_complete = false;
+    while !is_complete {
+        nft.transact(|nft| {
+            let generation = nft.generation()?;
+            let owners = nft.elements(&[&CHAIN_OWNERS])?.into_iter();
+            let (mut leaving, mut staying): (Vec<_>, Vec<_>) = owners.partition(select);
+            // A transaction must fit into the socket's buffer, so delete at most `MAX_STEPS` elements, and leave the
+            // rest to the next transaction.
+            is_complete = leaving.len() <= MAX_STEPS;
+            staying.extend(leaving.drain(leaving.len().min(MAX_STEPS)..));
+
+            let unused = unused_chains(leaving.iter().filter_map(Element::target), &staying);
+            Ok((Some(generation), plan_deletion(nft, leaving, unused, delete_accepts)?))
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the shared chains among `names` that no network or endpoint in `owners` needs.
+///
+/// The kernel's use count of a chain is no help here, because it also counts the rules in the chain. Their number is
+/// unknown: the administrator may have added or deleted some.
+fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
+    let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
+    names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
+}
+
+/// Returns the steps that delete:
+///
+/// - `owners` from the map `CHAIN_OWNERS`
+/// - the unused `chains`, and the map elements that jump to them
+/// - the corresponding accept rules in other programs' firewalls
+fn plan_deletion(
+    nft: &mut Nft,
+    owners: Vec<Element>,
+    mut chains: Vec<SharedChain>,
+    delete_accepts: DeleteAccepts<'_>,
+) -> Result<Vec<Step>, KernelError> {
+    chains.truncate(MAX_STEPS);
+    // Derive from the chains which accept rules cnm has added to other programs' firewalls.
+    let accepts = records::accepts(&chains);
+    let snapshot = look_up(nft, &RequiredObjects { chains, ..RequiredObjects::default() }, &[])?;
+
+    let mut steps: Vec<Step> = owners.into_iter().map(Step::DeleteElement).collect();
+    for (wanted, existing) in snapshot.elements {
+        if existing.is_some_and(|existing| has_same_range_and_verdict(&existing, &wanted))
+            && !steps.contains(&Step::DeleteElement(wanted.clone()))
+        {
+            steps.push(Step::DeleteElement(wanted));
+        }
+    }
+    let existing_chains = snapshot.chains.into_iter().filter(|chain| chain.use_count.is_some());
+    steps.extend(existing_chains.map(|chain| Step::DeleteChain(INET, chain.wanted.name)));
+
+    if !accepts.is_empty() {
+        steps.extend(other_tables::plan_deletion(nft, &accepts)?);
+        steps.extend(delete_accepts(nft, &accepts)?);
+    }
+    Ok(steps)
+}

@@ -1,0 +1,147 @@
+//! Looks up which of the chains and set elements that a plugin needs exist in cnm's nftables tables, and plans the
+//! creation of the missing chains.
+//!
+//! A `Base` is the fixed sets and chains of one feature, such as masquerading. A `SharedChain` has the rules for one
+//! interface or subnet. A `Step` is one netlink message of a transaction.
+
+use model::KernelError;
+
+use crate::nftables::definition::{Base, Chain, SharedChain};
+use crate::nftables::required::RequiredObjects;
+use crate::wire::{Element, Nft, Reply, Request, Rule, Step, Table, View};
+
+/// Which of the required chains and set elements exist in the kernel. `generation` is the value of nf_tables'
+/// transaction counter when they were read.
+pub(crate) struct Snapshot {
+    pub(crate) generation: u32,
+    bases: Vec<(&'static Base, Vec<ChainSnapshot>)>,
+    pub(super) chains: Vec<ChainSnapshot>,
+    /// Each required element, paired with the element that the kernel has for the same key.
+    pub(crate) elements: Vec<(Element, Option<Element>)>,
+    /// The kernel's replies to the additional `requests` that were passed to `look_up`.
+    pub(crate) replies: Vec<Reply>,
+}
+
+pub(super) struct ChainSnapshot {
+    pub(super) wanted: Chain,
+    /// The chain's use count: its rules, plus the rules and elements that jump to it. `None` if the chain does not
+    /// exist.
+    pub(super) use_count: Option<u32>,
+}
+
+/// Looks up the required objects in the kernel. The caller's `requests` are sent in the same netlink batch.
+pub(crate) fn look_up(
+    nft: &mut Nft,
+    required: &RequiredObjects,
+    requests: &[Request<'_>],
+) -> Result<Snapshot, KernelError> {
+    let bases: Vec<(&'static Base, Vec<Chain>)> = required.bases.iter().map(|base| (*base, (base.chains)())).collect();
+    let chains: Vec<Chain> = required.chains.iter().map(SharedChain::chain).collect();
+    let mut elements: Vec<Element> = required.chains.iter().flat_map(SharedChain::elements).collect();
+    elements.extend_from_slice(&required.elements);
+
+    let all_chains = bases.iter().flat_map(|(_, chains)| chains).chain(&chains);
+    let mut all_requests: Vec<Request<'_>> = all_chains.map(|chain| Request::Chain(chain.table, &chain.name)).collect();
+    all_requests.extend(elements.iter().map(Request::Element));
+    all_requests.extend_from_slice(requests);
+    let View { generation, replies } = nft.ask(&all_requests)?;
+
+    let mut replies = replies.into_iter();
+    let mut take_snapshot = |wanted| {
+        let state = replies.next().and_then(|reply| reply.chain());
+        ChainSnapshot { wanted, use_count: state.map(|state| state.use_count) }
+    };
+    let bases =
+        bases.into_iter().map(|(base, chains)| (base, chains.into_iter().map(&mut take_snapshot).collect())).collect();
+    let chains = chains.into_iter().map(take_snapshot).collect();
+    let elements = elements.into_iter().map(|wanted| (wanted, replies.next().and_then(Reply::element))).collect();
+    Ok(Snapshot { generation, bases, chains, elements, replies: replies.collect() })
+}
+
+impl Snapshot {
+    fn all_chains(&self) -> impl Iterator<Item = &ChainSnapshot> {
+        self.bases.iter().flat_map(|(_, chains)| chains).chain(&self.chains)
+    }
+
+    /// Returns the steps that create missing chains, and missing rules of chains.
+    pub(crate) fn create_chains(&self, nft: &mut Nft) -> Result<Vec<Step>, KernelError> {
+        let mut steps = Vec::new();
+        for (base, chains) in &self.bases {
+            let mut missing = Vec::new();
+            for chain in chains {
+                missing.extend(self.plan_chain(nft, chain)?);
+            }
+            if !missing.is_empty() {
+                steps.extend(base.create_objects().chain(missing));
+            }
+        }
+        for chain in &self.chains {
+            steps.extend(self.plan_chain(nft, chain)?);
+        }
+        Ok(steps)
+    }
+
+    /// Returns the steps that create a chain, or write its rules again if there are too few.
+    ///
+    /// To save time, ADD estimates the number of rules instead of listing them. The kernel's use count of a chain is
+    /// its rules plus the jumps to it, so ADD subtracts the jumps that it knows. Other networks' jumps make the
+    /// estimate too high, and can hide a deleted rule. CHECK lists the rules.
+    fn plan_chain(&self, nft: &mut Nft, chain: &ChainSnapshot) -> Result<Vec<Step>, KernelError> {
+        let ChainSnapshot { wanted, use_count: Some(use_count) } = chain else {
+            return Ok(chain.wanted.create().collect());
+        };
+        if *use_count as usize >= wanted.rules.len() + self.count_jumps(&wanted.name) {
+            return Ok(Vec::new());
+        }
+
+        let rules = nft.rules(wanted.table, &wanted.name)?.into_iter();
+        let delete = rules.map(|rule| Step::DeleteRule(wanted.table, rule.chain, rule.handle));
+        Ok(delete.chain(wanted.add_rules()).collect())
+    }
+
+    /// Counts the known jumps to the chain `name`: from the rules that the plugin needs, and from the map elements that
+    /// this snapshot has found in the kernel.
+    fn count_jumps(&self, name: &str) -> usize {
+        let rules = self.all_chains().flat_map(|chain| &chain.wanted.rules);
+        let rules = rules.filter(|rule| rule.target() == Some(name));
+        let elements = self.elements.iter().filter_map(|(_, existing)| existing.as_ref()?.target());
+        rules.count() + elements.filter(|target| *target == name).count()
+    }
+
+    /// Returns a message for each chain that is missing or has too few rules.
+    pub(crate) fn compare_chains(&self, nft: &mut Nft) -> Result<Vec<String>, KernelError> {
+        let mut differences = Vec::new();
+        for ChainSnapshot { wanted: Chain { table, name, rules, .. }, use_count } in self.all_chains() {
+            if use_count.is_none() {
+                differences.push(format!("chain {name} of {table} is missing"));
+                continue;
+            }
+            differences.extend(compare_rules(nft, *table, name, rules)?);
+        }
+        Ok(differences)
+    }
+}
+
+/// Returns a message if some rules of a chain are missing.
+pub(crate) fn compare_rules(
+    nft: &mut Nft,
+    table: Table,
+    chain: &str,
+    rules: &[Rule],
+) -> Result<Option<String>, KernelError> {
+    // Identify cnm's rules by their comments, and ignore rules that the administrator has added.
+    let mut comments: Vec<String> = nft.rules(table, chain)?.into_iter().map(|rule| rule.comment).collect();
+    for rule in rules {
+        let Some(index) = comments.iter().position(|comment| *comment == rule.comment) else {
+            return Ok(Some(format!("chain {chain} of {table} has lost rules")));
+        };
+        comments.remove(index);
+    }
+    Ok(None)
+}
+
+/// Whether two set elements have the same range and verdict. A successful lookup does not prove that: the kernel
+/// returns any range that contains the requested key.
+pub(super) fn has_same_range_and_verdict(one: &Element, other: &Element) -> bool {
+    (&one.key, &one.end, &one.verdict) == (&other.key, &other.end, &other.verdict)
+}
