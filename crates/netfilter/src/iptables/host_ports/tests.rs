@@ -1,7 +1,8 @@
 //! Plans for published ports, applied to a simple iptables.
 
-use model::Backend;
+use model::{Backend, Hairpin, Protocol, PublishedPort, SetMark};
 
+use super::planner::NO_DEFAULT_ROUTE;
 use super::*;
 
 /// The rules that Debian's reference plugin creates for the same configuration.
@@ -157,7 +158,7 @@ fn check_finds_missing_jumps_of_ports_with_conditions() {
     let planner = Planner::new(&owner, &conditional);
     let mut tables = Tables::parse("");
     publish(&mut tables, &owner, &conditional).unwrap();
-    let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &planner.chain).unwrap();
+    let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &dnat_chain(&owner)).unwrap();
     tables.apply(jumps.iter().map(|jump| Change::Delete(NAT, jump.clone())).collect());
     let printed = jumps[1..].iter().map(|jump| Rule::parse(&jump.rule.to_string().replace("--source", "-s")));
     tables.apply(printed.map(|rule| Change::Append(NAT, HOSTPORT_DNAT.into(), rule)).collect());

@@ -1,0 +1,336 @@
+//! Plans the iptables rules that publish the ports of one container address. The [parent module](super) shows an
+//! example.
+//!
+//! Each container has a chain `CNI-DN-<hash>` per network, with its DNAT rules. The container's *jumps* are the rules
+//! in `CNI-HOSTPORT-DNAT` that lead to this chain.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
+
+use ipnet::IpNet;
+use model::errno::{EADDRINUSE, ENOENT};
+use model::{Family, Hairpin, KernelError, Owner, Publication, PublishedPort, SetMark};
+
+use super::chains::{
+    HOSTPORT_DNAT, HOSTPORT_MASQ, HOSTPORT_SETMARK, NAT, PROTOCOLS, RAW, dnat_chain, parse_redirection,
+};
+use crate::iptables::change::{Change, ListedRule};
+use crate::iptables::rule::{Condition, Match, Rule, Target, comment, comment_with_ellipsis, quote};
+use crate::iptables::tables::{Place, RequiredRule, Tables};
+use crate::redirection::{HostPort, Redirection};
+
+/// How many ports the match `multiport` accepts.
+const MAX_MULTIPORT_PORTS: usize = 15;
+
+/// The rule comment that records that a port is published through a network in which the container has no default
+/// route.
+pub(super) const NO_DEFAULT_ROUTE: &str = "CNI portfwd no default route";
+
+/// Plans the iptables rules for the published ports of one container address.
+pub(super) struct Planner<'a> {
+    owner: &'a Owner,
+    publication: &'a Publication,
+    chain: String,
+    pub(super) family: Family,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(owner: &'a Owner, publication: &'a Publication) -> Self {
+        Self { owner, publication, chain: dnat_chain(owner), family: Family::of(publication.target.addr()) }
+    }
+
+    fn ports(&self) -> impl Iterator<Item = &'a PublishedPort> {
+        let family = self.family;
+        self.publication.ports.iter().filter(move |port| port.is_of(family))
+    }
+
+    /// Returns the rules that all containers share.
+    fn shared_rules(&self) -> Vec<RequiredRule> {
+        let Publication { mark, masquerade, .. } = self.publication;
+        let mut rules = Vec::new();
+        if !self.family.is_v6() && *masquerade != Hairpin::Off {
+            let comment = comment("CNI portfwd loopback addresses do not come by wire");
+            rules.extend(["-d", "-s"].map(|option| {
+                RequiredRule::first(RAW, "PREROUTING", &format!("{option} 127.0.0.0/8 ! -i lo {comment} -j DROP"))
+            }));
+        }
+        // If `externalSetMarkChain` is configured, skip these rules: another program marks and masquerades the packets.
+        if let SetMark::Bit(bit) = mark
+            && *masquerade != Hairpin::Off
+        {
+            let mark = format!("{0:#x}/{0:#x}", 1u32 << (bit & 31));
+            let set = comment("CNI portfwd masquerade mark");
+            let jump = comment("CNI portfwd requiring masquerade");
+            rules.extend([
+                RequiredRule::last(NAT, HOSTPORT_SETMARK, &format!("{set} -j MARK --set-xmark {mark}")),
+                RequiredRule::last(NAT, HOSTPORT_MASQ, &format!("-m mark --mark {mark} -j MASQUERADE")),
+                RequiredRule::first(NAT, "POSTROUTING", &format!("{jump} -j {HOSTPORT_MASQ}")),
+            ]);
+        }
+        let to_host = format!("-m addrtype --dst-type LOCAL -j {HOSTPORT_DNAT}");
+        rules.extend(["PREROUTING", "OUTPUT"].map(|chain| RequiredRule::last(NAT, chain, &to_host)));
+        rules
+    }
+
+    /// Returns the rules of the container's chain.
+    fn container_rules(&self) -> Vec<RequiredRule> {
+        let Publication { target, masquerade, mark, .. } = self.publication;
+        let set_mark = match mark {
+            SetMark::Bit(_) => HOSTPORT_SETMARK,
+            SetMark::Chain(name) => name,
+        };
+        // Packets from these sources are masqueraded, so that the responses return through the host.
+        let sources = match masquerade {
+            Hairpin::Off => vec![],
+            Hairpin::SameNetwork if self.family.is_v6() => vec![format!("-s {} ", target.trunc())],
+            Hairpin::SameNetwork => vec![format!("-s {} ", target.trunc()), "-s 127.0.0.1/32 ".to_owned()],
+            // A rule without `-s` matches every source.
+            Hairpin::All => vec![String::new()],
+        };
+
+        let mut rules = Vec::new();
+        let mut loopback = Some(self.loopback_rule());
+        for port in self.ports() {
+            // The loopback rule exempts addresses like 127.0.0.53 from DNAT. A port's hostIP may be such an address, so
+            // put the rule after the ports with a hostIP, which are sorted first.
+            if port.address().is_none() {
+                rules.extend(loopback.take());
+            }
+            let destination = port.address().map(|host| format!("-d {} ", IpNet::from(host))).unwrap_or_default();
+            let packets = format!("{destination}-p {0} -m {0} --dport {1}", port.protocol, port.port);
+            rules.extend(sources.iter().map(|source| format!("{source}{packets} -j {set_mark}")));
+            let target = SocketAddr::new(target.addr(), port.target_port);
+            rules.push(format!("{packets} -j DNAT --to-destination {target}"));
+        }
+        // If this network gives the container no default route, record that by adding the `loopback` rule, whose
+        // comment is then `NO_DEFAULT_ROUTE`. When the container joins another network, ADD reads the comment to decide
+        // which network serves outside clients.
+        if !self.publication.has_default_route {
+            rules.extend(loopback);
+        }
+        rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
+    }
+
+    /// Returns the rule that exempts loopback addresses other than 127.0.0.1, so that a host service like the resolver
+    /// at 127.0.0.53 stays reachable.
+    fn loopback_rule(&self) -> String {
+        let addresses =
+            if self.family.is_v6() { "-d ::1/128" } else { "-m iprange --dst-range 127.0.0.2-127.255.255.255" };
+        let reason =
+            if self.publication.has_default_route { "CNI portfwd other loopback addresses" } else { NO_DEFAULT_ROUTE };
+        format!("{} {addresses} -j RETURN", comment(reason))
+    }
+
+    /// Returns the rules that jump to the container's chain: for each protocol, up to 15 ports in each rule. Like the
+    /// reference plugin, they contain the ports of both families.
+    fn jumps(&self) -> Vec<RequiredRule> {
+        let comment = comment_with_ellipsis(&format!("dnat {}", self.owner.iptables_comment()));
+        let is_plain = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "!-_./:,@=+%".contains(c));
+        let conditions = self.publication.conditions.iter();
+        let conditions: Vec<String> =
+            conditions.map(|word| if is_plain(word) { word.clone() } else { quote(word) }).collect();
+
+        let mut rules = Vec::new();
+        for protocol in PROTOCOLS {
+            let ports = self.publication.ports.iter().filter(|port| port.protocol == protocol);
+            for chunk in ports.map(|port| port.port.to_string()).collect::<Vec<_>>().chunks(MAX_MULTIPORT_PORTS) {
+                let packets = format!("-p {protocol} {comment} -m multiport --dports {}", chunk.join(","));
+                let mut jump = RequiredRule::last(NAT, HOSTPORT_DNAT, &format!("{packets} -j {}", self.chain));
+                if !conditions.is_empty() {
+                    jump.rule.matches.push(Match::Other(conditions.join(" ")));
+                }
+                rules.push(jump);
+            }
+        }
+        rules
+    }
+
+    /// Returns the changes that publish the ports, replacing any earlier rules in the container's chain. Also returns
+    /// the DNAT targets that the same host ports have in the container's other networks.
+    pub(super) fn install(&self, tables: &mut Tables<'_>) -> Result<(Vec<Change>, Vec<Redirection>), KernelError> {
+        if let SetMark::Chain(name) = &self.publication.mark
+            && !tables.has_chain(NAT, name)?
+        {
+            let message = "externalSetMarkChain names a chain that does not exist; start the program that creates it \
+                 (kube-proxy for KUBE-MARK-MASQ), or remove the key";
+            return Err(KernelError::new(format!("jump to chain {name} of table {NAT}"), ENOENT, message));
+        }
+
+        let existing = self.find_existing_ports(tables)?;
+        let has_default_route = self.publication.has_default_route;
+        let mut changes = Vec::new();
+        // If two containers publish a host port, the container whose jump is first in `CNI-HOSTPORT-DNAT` gets the
+        // connections. Creating this container's jumps again could change that order, so keep existing jumps, and
+        // rewrite only this container's chain.
+        if existing.is_used_by_other_container && tables.missing(self.jumps())?.is_empty() {
+            let rules = [tables.missing(self.shared_rules())?, self.container_rules()].concat();
+            changes.push(Change::Flush(NAT, self.chain.clone()));
+            changes.extend(tables.create(rules)?);
+            return Ok((changes, existing.redirections));
+        }
+
+        if tables.has_chain(NAT, &self.chain)? {
+            let old = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
+            changes.extend(old.into_iter().map(|jump| Change::Delete(NAT, jump)));
+            changes.push(Change::Flush(NAT, self.chain.clone()));
+        }
+
+        let mut rules = tables.missing(self.shared_rules())?;
+        rules.extend(self.container_rules());
+        // Outside clients should reach the container through the network with its default route, because the responses
+        // leave that way. The first matching jump in `CNI-HOSTPORT-DNAT` wins. So put this network's jump first if:
+        // - the container publishes the port on several networks, of which only this one has a default route, and
+        // - no other container has the port. Such a container would lose its clients.
+        let takes_precedence = has_default_route
+            && !existing.is_used_by_other_container
+            && !existing.redirections.is_empty()
+            && !existing.has_default_route;
+        let place = if takes_precedence { Place::First } else { Place::Last };
+        rules.extend(self.jumps().into_iter().map(|jump| RequiredRule { place, ..jump }));
+        if takes_precedence {
+            // Move the `-i <interface>` jumps of the container's other networks back to the top of `CNI-HOSTPORT-DNAT`.
+            // Otherwise the new jump, which matches all clients, would also capture the clients in those networks.
+            for jump in existing.interface_jumps {
+                changes.push(Change::Delete(NAT, jump.clone()));
+                rules.push(RequiredRule { table: NAT, chain: jump.chain, place, rule: jump.rule });
+            }
+        }
+
+        // If the container publishes the port on several networks, each client must reach the container's address in
+        // the client's own network. Jumps with `-i <interface>` at the top of `CNI-HOSTPORT-DNAT` ensure that.
+        // - If this network has no default route, add the jumps in advance: a later network's jump may be put first.
+        // - If another container has the port, add no jumps: they would take that container's clients.
+        let is_one_of_several = !existing.redirections.is_empty() || !has_default_route;
+        if let Some(device) = &self.publication.device
+            && is_one_of_several
+            && !existing.is_used_by_other_container
+        {
+            for mut jump in self.jumps() {
+                jump.place = Place::First;
+                jump.rule.in_interface = Some(Condition { is_negated: false, value: device.clone() });
+                rules.push(jump);
+            }
+        }
+
+        changes.extend(tables.create(rules)?);
+        Ok((changes, existing.redirections))
+    }
+
+    /// Finds the rules that publish the same ports on the container's other networks.
+    ///
+    /// Fails if another container already publishes one of the ports, except in two cases:
+    ///
+    /// - `Publication::may_wait` is set: this container gets the port when the other container is deleted.
+    /// - One of the two containers limits its ports with `conditionsV4` or `conditionsV6`.
+    fn find_existing_ports(&self, tables: &mut Tables<'_>) -> Result<ExistingPorts, KernelError> {
+        let mut wanted: HashMap<HostPort, Vec<&PublishedPort>> = HashMap::new();
+        for port in self.ports() {
+            let key = HostPort { family: self.family, protocol: port.protocol, port: port.port };
+            wanted.entry(key).or_default().push(port);
+        }
+
+        let numbers: HashSet<u16> = wanted.keys().map(|key| key.port).collect();
+        let is_wanted = |rule_match: &Match| match rule_match {
+            Match::DestinationPorts(ports) => ports.iter().any(|port| numbers.contains(port)),
+            _ => false,
+        };
+        let jumps = tables.rules(NAT, HOSTPORT_DNAT, &|rule| rule.matches.iter().any(is_wanted))?;
+
+        // Collect the other `CNI-DN-…` chains that publish one of the wanted ports.
+        let mut chains: BTreeMap<&str, ChainJumps<'_>> = BTreeMap::new();
+        for rule in jumps.iter().map(|jump| &jump.rule) {
+            if let Some(chain) = rule.jump().filter(|chain| *chain != self.chain) {
+                let owner_comment = rule.comment().unwrap_or_default();
+                let summary = chains.entry(chain).or_insert(ChainJumps { owner_comment, has_unconditional: false });
+                summary.has_unconditional |= is_unconditional(rule);
+            }
+        }
+
+        let same_container = format!("id: {:?}", self.owner.container);
+        let mut existing = ExistingPorts::default();
+        for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
+            let rules = tables.rules(NAT, chain, &|_| true)?;
+            let has_default_route = rules.iter().all(|listed| listed.rule.comment() != Some(NO_DEFAULT_ROUTE));
+            let count_before = existing.redirections.len();
+            for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
+                let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
+                let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
+                if owner_comment.ends_with(&same_container) {
+                    existing.redirections.push(redirection);
+                } else if self.publication.may_wait {
+                    existing.is_used_by_other_container = true;
+                } else if has_unconditional && self.publication.conditions.is_empty() {
+                    let message = format!(
+                        "port {}/{} is published by another container ({owner_comment}); choose another hostPort or \
+                         hostIP, or remove that container; if it no longer exists, run `cnm prune NETWORK`",
+                        port.port, port.protocol
+                    );
+                    return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));
+                }
+            }
+            if existing.redirections.len() > count_before {
+                existing.has_default_route |= has_default_route;
+                let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], chain)?.into_iter();
+                existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));
+            }
+        }
+        Ok(existing)
+    }
+
+    /// Returns the required rules that do not exist.
+    pub(super) fn missing(&self, tables: &mut Tables<'_>) -> Result<Vec<RequiredRule>, KernelError> {
+        let mut missing = tables.missing([self.shared_rules(), self.container_rules(), self.jumps()].concat())?;
+        // Do not require the RETURN rule for loopback addresses: it is missing if the reference plugin has created the
+        // chain.
+        missing.retain(|required| required.rule.target != Some(Target::Return));
+        if !self.publication.conditions.is_empty() {
+            // iptables may print the matches from `conditionsV4` and `conditionsV6` differently from the configuration.
+            // So compare the rules in `CNI-HOSTPORT-DNAT` only by protocol and ports.
+            let packets = |rule: &Rule| {
+                (
+                    rule.protocol,
+                    rule.matches.iter().find(|rule_match| matches!(rule_match, Match::DestinationPorts(_))).cloned(),
+                )
+            };
+            let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], &self.chain)?;
+            let exists =
+                |required: &RequiredRule| jumps.iter().any(|jump| packets(&jump.rule) == packets(&required.rule));
+            missing.retain(|required| required.chain != HOSTPORT_DNAT || !exists(required));
+        }
+        Ok(missing)
+    }
+}
+
+/// A summary of the rules in `CNI-HOSTPORT-DNAT` that jump to one container's chain.
+struct ChainJumps<'a> {
+    /// The first jump's comment, which names the network and the container.
+    owner_comment: &'a str,
+    /// Whether one of the jumps matches on the ports alone.
+    has_unconditional: bool,
+}
+
+/// The existing rules for the host ports that a container wants to publish.
+#[derive(Debug, Default)]
+struct ExistingPorts {
+    /// The DNAT targets that the same host ports have in the container's other networks.
+    redirections: Vec<Redirection>,
+    /// Whether one of the container's other networks gives it a default route.
+    has_default_route: bool,
+    /// Whether another container already publishes one of the requested host ports. That container must keep the port,
+    /// so new jumps in `CNI-HOSTPORT-DNAT` must come after its jump.
+    is_used_by_other_container: bool,
+    /// The rules in `CNI-HOSTPORT-DNAT` that match clients from the container's other networks, by `-i <interface>`.
+    interface_jumps: Vec<ListedRule>,
+}
+
+/// Whether a rule of [`HOSTPORT_DNAT`] has no conditions besides the ports.
+fn is_unconditional(rule: &Rule) -> bool {
+    let Rule { source, destination, in_interface, out_interface, matches, .. } = rule;
+    (source, destination, in_interface, out_interface) == (&None, &None, &None, &None)
+        && matches.iter().all(|rule_match| matches!(rule_match, Match::Comment(_) | Match::DestinationPorts(_)))
+}
+
+/// Whether two published ports share a host address. A port without a host address is published at all addresses.
+fn share_host_address(redirection: &Redirection, port: &PublishedPort) -> bool {
+    redirection.host.is_none() || port.address().is_none() || redirection.host == port.address()
+}
