@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use agent_protocol::CONFIG_FILE;
 use clap_complete::Shell;
 use cni::Error;
-use libcni::runtime::{PLUGINS, Runtime, own_plugins};
+use libcni::runtime::{DEFAULT_CNI_PATH, Runtime, multicall_binary_path};
 use networks::privileges::require_root;
 use networks::remove::uninstall::STATE_DIRECTORIES;
 use networks::store::podman::DRIVERS;
@@ -186,7 +186,7 @@ fn summarize(layout: &Layout<'_>, backup_dirs: &BTreeSet<PathBuf>) -> Output {
 fn warn_of_hiding_files(layout: &Layout<'_>) {
     let unit_names: Vec<&str> = layout.units.iter().map(|(name, _)| *name).collect();
     let mut files = hiding_files(hidden::COMMAND_PATH, &layout.bin_dir, &COMMANDS);
-    files.extend(hiding_files(PLUGINS, &layout.plugin_dir, &["bridge"]));
+    files.extend(hiding_files(DEFAULT_CNI_PATH, &layout.plugin_dir, &["bridge"]));
     files.extend(hiding_files(hidden::DRIVER_PATH, &layout.driver_dir, &layout.driver_names));
     files.extend(hiding_files(hidden::UNIT_PATH, &layout.unit_dir, &unit_names));
 
@@ -263,7 +263,7 @@ fn start_units(installation: &mut Installation) -> String {
 
 /// Returns the path of the multicall binary, and the names of its plugins, separated by white space.
 fn find_plugins() -> Result<(PathBuf, String), Error> {
-    let mut binary = own_plugins().map_err(|error| {
+    let mut binary = multicall_binary_path().map_err(|error| {
         Error::internal(format!("cannot find the running cnm binary through /proc/self/exe: {error}"))
     })?;
     if !binary.exists() && binary.with_file_name("host-local").exists() {

@@ -12,7 +12,7 @@ use networks::cluster::definitions;
 use networks::create::remote_overlays::{self, is_remote_overlay};
 use networks::properties::{driver, scope};
 use networks::remove::{IfInUse, OverlayRemoval, check_removable, remove_network, remove_without_file};
-use networks::store::{self, podman::is_here};
+use networks::store::{self, podman::is_manageable_here};
 use networks::text::readable::Readable;
 use serde_json::{Value, json};
 use system::progress;
@@ -203,7 +203,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let mut networks = Vec::new();
     let mut errors = Vec::new();
     for argument in &arguments.networks {
-        match store::described_network(runtime, argument)
+        match store::network_from_file_or_results(runtime, argument)
             .or_else(|error| remote_overlays::find(runtime, argument).ok_or(error))
         {
             Ok(network) => networks.push(network),
@@ -237,7 +237,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
 /// - The network belongs to rootless podman, but this process runs outside of podman's namespaces, or vice versa.
 fn endpoints_of<'a>(attachments: &'a Option<Vec<Attachment>>, network: &NetworkConfig) -> Option<Vec<&'a Attachment>> {
     let attachments = attachments.as_ref()?.iter();
-    if !is_here(network) {
+    if !is_manageable_here(network) {
         return None;
     }
     Some(attachments.filter(|attachment| attachment.network == network.name).collect())

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use cni::Error;
-use libcni::runtime::PLUGINS;
+use libcni::runtime::DEFAULT_CNI_PATH;
 use system::programs;
 
 /// The unit of `overlay-agent`.
@@ -51,7 +51,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
             let (prefix, command) = command.split_at(usize::from(command.starts_with('@')));
             let (program, arguments) = command.split_at(command.find(' ').unwrap_or(command.len()));
             if !is_default_plugin_dir(plugin_dir) && program == "cnm" {
-                unit += &format!("Environment={}\n", quote(&format!("CNI_PATH={plugin_text}:{PLUGINS}")));
+                unit += &format!("Environment={}\n", quote(&format!("CNI_PATH={plugin_text}:{DEFAULT_CNI_PATH}")));
             }
             unit += &format!("ExecStart={}{arguments}\n", quote(&format!("{prefix}{bin_text}/{program}")));
         } else if line == "ProtectHome=yes" && ["/home", "/root"].iter().any(|home| bin_dir.starts_with(home)) {
@@ -66,7 +66,7 @@ pub(crate) fn with_directories(template: &str, bin_dir: &Path, plugin_dir: &Path
 
 /// Whether `cnm` looks for plugins in this directory first.
 pub(crate) fn is_default_plugin_dir(directory: &Path) -> bool {
-    PLUGINS.split(':').next().map(Path::new) == Some(directory)
+    DEFAULT_CNI_PATH.split(':').next().map(Path::new) == Some(directory)
 }
 
 /// Escapes a directory's path for a unit file. Fails if the path has characters that cannot be used there.
@@ -99,7 +99,7 @@ mod tests {
         );
         assert_eq!(
             unit("ExecStart=@cnm cnm-overlay\n", "/my 100%", "/my cni").unwrap(),
-            format!("Environment=\"CNI_PATH=/my cni:{PLUGINS}\"\nExecStart=\"@/my 100%%/cnm\" cnm-overlay\n")
+            format!("Environment=\"CNI_PATH=/my cni:{DEFAULT_CNI_PATH}\"\nExecStart=\"@/my 100%%/cnm\" cnm-overlay\n")
         );
         assert_eq!(
             unit("ExecStart=overlay-agent\nProtectHome=yes\n", "/root/bin", "/cni").unwrap(),

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use ipnet::IpNet;
 use model::{
     Backend, Change, CreatedLink, DefaultRoute, DnsEntry, DnsServer, FdbEntry, Firewall, ForwardingBackend,
-    IngressTarget, Intent, Kernel, KernelError, KernelFeature, Link, LinkName, LinkSpec, LockMode, LockableKernel, Mac,
-    Neighbour, Netns, OtherNetns, Owner, PluginRules, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult,
-    SourceRule, StateFiles,
+    IngressTarget, Intent, Kernel, KernelError, KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode,
+    LockableKernel, Mac, Neighbour, Netns, Owner, PluginRules, PortVlan, Qdiscs, Route, RouteLookup, RoutingRule,
+    SearchResult, SourceRule, StateFiles,
 };
 
 use crate::EIO;
@@ -230,7 +230,7 @@ impl<K: Kernel> Kernel for FaultyKernel<K> {
     fn find_in_other_netns(
         &mut self,
         kind: Option<&str>,
-        is_wanted: &mut dyn FnMut(&OtherNetns) -> bool,
+        is_wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError> {
         self.call(format!("look for links in other namespaces, {}", kind.unwrap_or("of all kinds")), |inner| {
             inner.find_in_other_netns(kind, is_wanted)

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use model::{
     Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
-    KernelFeature, Link, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns, OtherNetns, PortVlan,
-    Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
+    KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns,
+    PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 
 use crate::device::{Device, NsId};
@@ -199,7 +199,7 @@ impl Kernel for FakeKernel {
     fn find_in_other_netns(
         &mut self,
         kind: Option<&str>,
-        is_wanted: &mut dyn FnMut(&OtherNetns) -> bool,
+        is_wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError> {
         let host = self.ns_id(Netns::Host)?;
         let known = self.namespace(Netns::Host)?.netns_ids.clone();
@@ -211,7 +211,7 @@ impl Kernel for FakeKernel {
                 let parent_netns =
                     device.parent.map_or(Some(netns_id), |(parent, _)| (parent != host).then_some(netns_id));
                 let link = Link { parent_netns, ..self.describe_link(ns, *index, device) };
-                let found = OtherNetns { netns_id, link };
+                let found = LinkInOtherNetns { netns_id, link };
                 if is_wanted(&found) {
                     return Ok(SearchResult::Found(found));
                 }

@@ -24,7 +24,8 @@ use crate::warning::{Warning, WarningHandler};
 /// The default of `NETCONFPATH`.
 const CONFIG_DIR: &str = "/etc/cni/net.d";
 /// The default of `CNI_PATH`: the plugin directories of containerd, podman, nerdctl and Debian's packages.
-pub const PLUGINS: &str = "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
+pub const DEFAULT_CNI_PATH: &str =
+    "/opt/cni/bin:/usr/local/libexec/cni:/usr/local/lib/cni:/usr/libexec/cni:/usr/lib/cni";
 
 /// The context for calling CNI plugins: the directories with network configurations, plugins and saved results.
 #[derive(Debug, Clone)]
@@ -121,7 +122,7 @@ impl Runtime {
     /// # Errors
     /// If no directory of `CNI_PATH` has the plugin.
     pub fn find(&self, plugin: &Plugin) -> Result<PathBuf, Error> {
-        delegate::find(&self.path, &plugin.name).map_err(|error| match own_plugins() {
+        delegate::find(&self.path, &plugin.name).map_err(|error| match multicall_binary_path() {
             Ok(program) if program.exists() => error.with_details("run `cnm install`, which installs cnm's plugins"),
             _ => error,
         })
@@ -257,7 +258,7 @@ pub fn lock_network(name: &str, mode: LockMode) -> Result<File, Error> {
 ///
 /// # Errors
 /// If the path of the running binary cannot be read.
-pub fn own_plugins() -> io::Result<PathBuf> {
+pub fn multicall_binary_path() -> io::Result<PathBuf> {
     std::env::current_exe().and_then(fs::canonicalize).map(|cnm| cnm.with_file_name("cnm-plugins"))
 }
 
@@ -283,5 +284,5 @@ fn default_path() -> String {
         program.as_deref().and_then(Path::parent).filter(|directory| directory.join("host-local").exists());
     cnm_directory
         .and_then(Path::to_str)
-        .map_or_else(|| PLUGINS.to_owned(), |cnm_directory| format!("{cnm_directory}:{PLUGINS}"))
+        .map_or_else(|| DEFAULT_CNI_PATH.to_owned(), |cnm_directory| format!("{cnm_directory}:{DEFAULT_CNI_PATH}"))
 }

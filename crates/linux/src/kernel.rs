@@ -8,8 +8,8 @@ use std::os::fd::AsFd;
 use ipnet::IpNet;
 use model::{
     Change, CreatedLink, DefaultRoute, DnsServer, FdbEntry, Firewall, IngressTarget, Kernel, KernelError,
-    KernelFeature, Link, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns, OtherNetns, PortVlan,
-    Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
+    KernelFeature, Link, LinkInOtherNetns, LinkName, LinkSpec, LockMode, LockableKernel, Mac, Neighbour, Netns,
+    PortVlan, Qdiscs, Route, RouteLookup, RoutingRule, SearchResult, SourceRule, StateFiles,
 };
 use netfilter::HostFirewall;
 use nix::libc;
@@ -126,7 +126,7 @@ impl Kernel for Linux {
     fn find_in_other_netns(
         &mut self,
         kind: Option<&str>,
-        wanted: &mut dyn FnMut(&OtherNetns) -> bool,
+        wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError> {
         link::find_in_other_netns(&mut self.sockets, kind, wanted)
     }

@@ -127,7 +127,7 @@ pub fn is_own_address(address: IpAddr) -> Result<bool, KernelError> {
 
 /// Returns "the host" or "the host's router" if the host or its default gateway has `address`, for an error message. A
 /// container on the host's LAN must not get such an address.
-pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, KernelError> {
+pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelError> {
     let failed = |error: std::io::Error| KernelError::io(format!("look up the route to {address}"), &error);
     let outside = outside_address(Family::of(address));
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;

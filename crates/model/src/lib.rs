@@ -56,7 +56,7 @@ pub use kernel::feature::KernelFeature;
 pub use kernel::netns::Netns;
 pub use kernel::state_files::StateFiles;
 pub use kernel::traits::{
-    ALL_LINKS, DefaultRoute, HostLock, Kernel, LockMode, LockableKernel, OtherNetns, RouteLookup, SearchResult,
+    ALL_LINKS, DefaultRoute, HostLock, Kernel, LinkInOtherNetns, LockMode, LockableKernel, RouteLookup, SearchResult,
 };
 pub use link::{
     CreatedLink, FdbEntry, Flood, IpvlanFlag, IpvlanMode, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Neighbour,

@@ -96,7 +96,7 @@ pub struct Ruleset {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Whether [`Ruleset::filters`] has changed.
-    pub has_other_filters: bool,
+    pub have_filters_changed: bool,
     /// The addresses that have begun to match a condition, for example because a pod has started.
     pub added: Vec<(Condition, Member)>,
     /// The addresses that have ceased to match a condition, for example because a pod was deleted.

@@ -53,7 +53,7 @@ impl Translator {
         if take(&mut cluster.needs_new_filters) {
             let previous = take(&mut self.ruleset.filters);
             self.update_filters(cluster);
-            changes.has_other_filters = previous != self.ruleset.filters;
+            changes.have_filters_changed = previous != self.ruleset.filters;
         }
         changes
     }

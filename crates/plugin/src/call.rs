@@ -59,8 +59,8 @@ pub fn ask_overlay_agent(request: &str) -> io::Result<String> {
 
 /// Returns who already uses `address`, for an error message: the host or its router. Such an address must not be given
 /// to a container on the host's LAN. Returns `None` if neither uses it.
-pub fn find_holder(address: IpAddr) -> Result<Option<&'static str>, Error> {
-    Ok(linux::find_holder(address)?)
+pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, Error> {
+    Ok(linux::find_lan_user(address)?)
 }
 
 /// Returns the identity of the request's attachment: network name, container id and interface name.

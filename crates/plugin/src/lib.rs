@@ -15,7 +15,7 @@ mod repaired;
 mod serve;
 
 pub use batch::BATCH_ARGUMENT;
-pub use call::{ask_overlay_agent, find_holder};
+pub use call::{ask_overlay_agent, find_lan_user};
 pub use chained_plugin::ChainedPlugin;
 pub use network_plugin::{NetworkPlugin, read_driver};
 pub use serve::{serve, serve_by_name};

@@ -27,7 +27,7 @@ pub fn serve(plugin: &dyn Plugin) -> ExitCode {
         let _ = writeln!(io::stderr(), "{}\n", plugin.help());
     }
     // Let this process exit without waiting 10 to 30 ms for the kernel to free deleted links and firewall rules.
-    system::grace_period::leave_to_others();
+    system::grace_period::enable_background_waits();
     print(&respond(plugin, &variable, &mut read_input))
 }
 

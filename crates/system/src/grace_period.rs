@@ -31,7 +31,7 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 ///
 /// Call it only in a single-threaded process that exits soon: the children of [`send_in_child`] stay zombies until this
 /// process exits and PID 1 reaps them.
-pub fn leave_to_others() {
+pub fn enable_background_waits() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 

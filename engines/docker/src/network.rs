@@ -265,7 +265,7 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
 
     let cni = network.to_cni(&runtime.config_dir)?;
     if let Some(existing) = existing {
-        multi_engine::check_same(&cni, existing)?;
+        multi_engine::check_same_overlay_settings(&cni, existing)?;
         return network.write().map(|()| cni);
     }
     // Fail if another network uses the same bridge.

@@ -124,7 +124,7 @@ fn validate_and_complete(
     check_bursts(&config)?;
     let config = NetworkConfig { metadata: Metadata { origin: Origin::Podman, ..config.metadata.clone() }, ..config };
     if let Some(existing) = existing {
-        multi_engine::check_same(&config, existing)?;
+        multi_engine::check_same_overlay_settings(&config, existing)?;
         return Ok(document.into_json());
     }
     // Refuse a bridge that another network uses.

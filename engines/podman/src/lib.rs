@@ -59,7 +59,7 @@ fn execute(driver: Driver, arguments: &[&str]) -> Result<Option<Value>, Error> {
         }
         ["teardown", netns] => {
             // Do not wait for the kernel's RCU grace period (10 to 30 ms) after a link or a rule is deleted.
-            system::grace_period::leave_to_others();
+            system::grace_period::enable_background_waits();
             block_signals()?;
             container::teardown(&runtime, driver, netns, &parse(&read_input()?)?).map(|()| None)
         }

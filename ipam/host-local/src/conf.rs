@@ -72,7 +72,7 @@ impl Conf {
             } else {
                 NextSearch::AfterRequested
             },
-            find_lan_user: if is_on_lan(&request.conf())? { plugin::find_holder } else { |_| Ok(None) },
+            find_lan_user: if is_on_lan(&request.conf())? { plugin::find_lan_user } else { |_| Ok(None) },
         })
     }
 }

@@ -137,9 +137,9 @@ the VXLAN device are deleted with the last container.";
             network.bridge_entries = Some(self.bridge.device().to_owned());
         } else {
             // Without a multicast group, also delete the entries that flood frames to hosts which are not configured.
-            let exact = self.peers.group().is_none();
+            let floods_only_to_listed = self.peers.group().is_none();
             network.resources.extend([
-                SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), exact },
+                SharedResource::Fdb { link: vxlan_name.clone(), entries: self.fdb(), floods_only_to_listed },
                 SharedResource::Neighbours { link: self.bridge.device().to_owned(), entries: self.peers.neighbours() },
             ]);
         }

@@ -78,7 +78,7 @@ pub(crate) fn use_other_netns(kernel: &mut dyn Kernel) -> Vec<String> {
         kernel.create(&spec).unwrap();
     }
     let list = |kernel: &mut dyn Kernel, answers: &mut Vec<String>| {
-        let mut each = |other: &model::OtherNetns| {
+        let mut each = |other: &model::LinkInOtherNetns| {
             let link = &other.link;
             answers.push(format!(
                 "{} {:?} group {} parent on the host {}",

@@ -12,8 +12,8 @@ use std::collections::HashSet;
 use cni::{Error, Interface};
 use model::errno::{ENODEV, ESRCH};
 use model::{
-    ALL_LINKS, Change, HostLock, Kernel, Link, LinkLifetime, LinkName, LinkSpec, LockMode, LockableKernel, Netns,
-    Network, OtherNetns, Owner, OwnerTag, Route, compare_link, network_group,
+    ALL_LINKS, Change, HostLock, Kernel, Link, LinkInOtherNetns, LinkLifetime, LinkName, LinkSpec, LockMode,
+    LockableKernel, Netns, Network, Owner, OwnerTag, Route, compare_link, network_group,
 };
 
 use super::check_mac;
@@ -108,7 +108,7 @@ fn delete_selected_in_other_netns(
 ) -> Result<(), Error> {
     let mut changes = Vec::new();
     // `visit` always returns false, because true would end the search at the first link.
-    let mut visit = |other: &OtherNetns| {
+    let mut visit = |other: &LinkInOtherNetns| {
         if is_garbage(&other.link) {
             changes.push(Change::DeleteInOtherNetns(other.netns_id, other.link.index));
         }

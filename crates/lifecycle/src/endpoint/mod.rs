@@ -11,8 +11,8 @@ pub(crate) mod on_host;
 use cni::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
-    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec,
-    LockMode, LockableKernel, Netns, Network, OtherNetns, Owner, OwnerTag, SearchResult,
+    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkInOtherNetns, LinkKind, LinkLifetime,
+    LinkName, LinkSpec, LockMode, LockableKernel, Netns, Network, Owner, OwnerTag, SearchResult,
 };
 
 use crate::errors::{after_cleanup, drift};
@@ -150,7 +150,8 @@ fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) ->
     // Find the interface that has the VLAN ID, so that the message can name it.
     let links = session.kernel.links(parent.netns, ALL_LINKS).unwrap_or_default();
     let local_vlan = links.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
-    let has_vlan_in_other_netns = &mut |other: &OtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
+    let has_vlan_in_other_netns =
+        &mut |other: &LinkInOtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
     let existing_vlan =
         match (local_vlan, session.kernel.find_in_other_netns(Some(spec.kind.name()), has_vlan_in_other_netns)) {
             (Some(link), _) => link.name,

@@ -63,7 +63,7 @@ pub(crate) fn install(kernel: &mut dyn LockableKernel, owner: &Owner, intents: &
             // Retry even if no rule was stale: a concurrent call may have deleted the conflicting rule.
             install_under_lock(kernel, owner, intents)?;
         }
-        Ok(()) if kernel.firewall().has_met_loaded_rules() => {
+        Ok(()) if kernel.firewall().has_found_restored_rules() => {
             let _ = stale_rules::delete(kernel, DeleteUnproven::InCnmNetworks);
         }
         result => result?,

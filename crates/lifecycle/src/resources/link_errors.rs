@@ -7,7 +7,7 @@
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
 use model::{
-    ALL_LINKS, KernelError, Link, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, OtherNetns, Owner, OwnerTag,
+    ALL_LINKS, KernelError, Link, LinkInOtherNetns, LinkKind, LinkName, LinkSpec, MacvlanMode, Netns, Owner, OwnerTag,
     Parent, SearchResult, Vxlan, is_shared_group, shared_group,
 };
 
@@ -182,7 +182,7 @@ fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> 
     if parent.netns == Netns::Sandbox {
         return None;
     }
-    let wanted = &mut |other: &OtherNetns| other.link.parent_netns.is_none() && is_on_parent(&other.link);
+    let wanted = &mut |other: &LinkInOtherNetns| other.link.parent_netns.is_none() && is_on_parent(&other.link);
     // Search the containers' namespaces, among links of every kind (`None`).
     match session.kernel.find_in_other_netns(None, wanted) {
         Ok(SearchResult::Found(other)) => Some(other.link),

@@ -91,7 +91,9 @@ pub(crate) fn ensure_all(
             // No lookup is needed: `flush` ignores EEXIST for rules and routes.
             SharedResource::Rule(rule) => session.queue(Netns::Host, Change::AddRule(rule.clone())),
             SharedResource::Unreachable(route) => session.queue(Netns::Host, Change::AddRoute(route.clone())),
-            SharedResource::Fdb { link, entries, exact } => fdb::ensure(session, link, entries, *exact)?,
+            SharedResource::Fdb { link, entries, floods_only_to_listed } => {
+                fdb::ensure(session, link, entries, *floods_only_to_listed)?
+            }
             SharedResource::Neighbours { link, entries } => neighbours::ensure(session, link, entries)?,
         }
     }
@@ -143,7 +145,9 @@ pub(crate) fn check_all_shared(session: &mut Session<'_>, resources: &[SharedRes
             SharedResource::IpForwarding { family } => sysctl::check(session, &ip_forwarding::sysctl(*family))?,
             SharedResource::Rule(rule) => rule::check(session, rule)?,
             SharedResource::Unreachable(route) => unreachable::check(session, Netns::Host, route)?,
-            SharedResource::Fdb { link, entries, exact } => fdb::check(session, link, entries, *exact)?,
+            SharedResource::Fdb { link, entries, floods_only_to_listed } => {
+                fdb::check(session, link, entries, *floods_only_to_listed)?
+            }
             SharedResource::Neighbours { link, entries } => neighbours::check(session, link, entries)?,
         }
     }

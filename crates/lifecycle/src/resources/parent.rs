@@ -4,7 +4,7 @@
 //! the device, such as a bridge, to which a link is enslaved.
 
 use cni::Error;
-use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkName, LinkSpec, Netns, OtherNetns, SearchResult};
+use model::{ALL_LINKS, Change, Kernel, KernelError, Link, LinkInOtherNetns, LinkName, LinkSpec, Netns, SearchResult};
 
 use super::link::{self, is_created_by_cnm};
 use super::link_errors::check_mtu;
@@ -81,7 +81,8 @@ pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<()
     let used = !is_created_by_cnm(parent)
         || parent.master != 0
         || kernel.links(Netns::Host, ALL_LINKS)?.iter().any(uses)
-        || kernel.find_in_other_netns(None, &mut |other: &OtherNetns| uses(&other.link))? != SearchResult::NotFound;
+        || kernel.find_in_other_netns(None, &mut |other: &LinkInOtherNetns| uses(&other.link))?
+            != SearchResult::NotFound;
     if used {
         return Ok(());
     }

@@ -138,11 +138,11 @@ fn forwarding_entries_may_name_more_hosts_unless_the_list_is_exact() {
     let vxlan =
         Vxlan { vni: 7, port: 4789, local: "192.0.2.1".parse().unwrap(), group: None, underlay: 0, learning: false };
     let to = |host: &str| FdbEntry::flood_to(host.parse().unwrap());
-    let described = |exact| {
+    let described = |floods_only_to_listed| {
         let mut driver = Described::default();
         driver.network.resources = vec![
             SharedResource::Link(LinkSpec::new("vx", LinkKind::Vxlan(vxlan))),
-            SharedResource::Fdb { link: "vx".into(), entries: vec![to("192.0.2.2")], exact },
+            SharedResource::Fdb { link: "vx".into(), entries: vec![to("192.0.2.2")], floods_only_to_listed },
         ];
         driver
     };
@@ -154,7 +154,7 @@ fn forwarding_entries_may_name_more_hosts_unless_the_list_is_exact() {
     // This entry does not flood.
     let container = FdbEntry { mac: Mac([2, 0, 0, 0, 0, 7]), vtep: Some("192.0.2.2".parse().unwrap()) };
     change(&mut memory, Change::SetFdb(name("vx"), container));
-    // ADD deletes the extra flood entry only if the list of entries is `exact`.
+    // ADD deletes the extra flood entry only with `floods_only_to_listed`.
     described(false).add(&mut memory).unwrap();
     assert!(described(true).check(&memory, Some(&result)).is_err());
     described(true).add(&mut memory).unwrap();

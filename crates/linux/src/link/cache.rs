@@ -9,7 +9,7 @@ use std::io::{self, IoSliceMut};
 use std::os::fd::AsRawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use model::{KernelError, Link, LinkName, Netns, OtherNetns};
+use model::{KernelError, Link, LinkInOtherNetns, LinkName, Netns};
 use netlink::{Netlink, read_u16, read_u32};
 use nix::errno::Errno;
 use nix::libc::{RTM_DELLINK, RTM_NEWLINK, RTNLGRP_LINK, RTNLGRP_NSID};
@@ -33,7 +33,7 @@ pub(super) struct LinkCache {
     changed: BTreeSet<u32>,
     netns_ids: Option<Vec<i32>>,
     /// The links of other network namespaces, by their ids.
-    other_netns_links: HashMap<i32, Vec<OtherNetns>>,
+    other_netns_links: HashMap<i32, Vec<LinkInOtherNetns>>,
 }
 
 /// Tries to enable the cache for the calling thread's network namespace. Without privileges, the cache stays off.
@@ -113,8 +113,8 @@ impl LinkCache {
     pub(super) fn links_of(
         &mut self,
         netns_id: i32,
-        list: impl FnOnce() -> Result<Vec<OtherNetns>, KernelError>,
-    ) -> Result<&[OtherNetns], KernelError> {
+        list: impl FnOnce() -> Result<Vec<LinkInOtherNetns>, KernelError>,
+    ) -> Result<&[LinkInOtherNetns], KernelError> {
         Ok(match self.other_netns_links.entry(netns_id) {
             Entry::Occupied(known) if !known.get().iter().any(|other| may_change_unnoticed(&other.link)) => {
                 known.into_mut()

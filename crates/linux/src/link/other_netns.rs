@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::os::fd::AsRawFd;
 
-use model::{KernelError, Link, Netns, OtherNetns, SearchResult};
+use model::{KernelError, Link, LinkInOtherNetns, Netns, SearchResult};
 use netlink::{Batch, Message, flags};
 use nix::errno::Errno;
 use nix::libc::{IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_TARGET_NETNSID, RTM_DELLINK, RTM_GETLINK};
@@ -21,7 +21,7 @@ use crate::sockets::{Sockets, refused};
 pub(crate) fn find_in_other_netns(
     sockets: &mut Sockets,
     kind: Option<&str>,
-    wanted: &mut dyn FnMut(&OtherNetns) -> bool,
+    wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
 ) -> Result<SearchResult, KernelError> {
     let mut cache = cache::current();
     let ids = match &mut *cache {
@@ -70,7 +70,7 @@ fn list(
     netns_id: i32,
     kind: Option<&str>,
     host_id: &mut Option<i32>,
-) -> Result<Vec<OtherNetns>, KernelError> {
+) -> Result<Vec<LinkInOtherNetns>, KernelError> {
     let links = dump(sockets, netns_id, kind)?;
     if host_id.is_none() && links.iter().any(|link| link.parent_netns.is_some()) {
         // Look up `host_id` again. The kernel assigns a netns ID to the host's own namespace when a dump first reports
@@ -85,7 +85,7 @@ fn list(
             id if id == *host_id => None,
             id => id,
         };
-        OtherNetns { netns_id, link: Link { parent_netns, ..link } }
+        LinkInOtherNetns { netns_id, link: Link { parent_netns, ..link } }
     };
     Ok(links.into_iter().map(seen_from_host).collect())
 }

@@ -84,7 +84,7 @@ pub enum SharedResource {
         /// The FDB entries that the port must have.
         entries: Vec<FdbEntry>,
         /// Whether to delete existing flood entries (all-zero MAC address) for hosts that `entries` does not list.
-        exact: bool,
+        floods_only_to_listed: bool,
     },
     /// Permanent neighbour entries of a link (`ip neigh`).
     Neighbours {

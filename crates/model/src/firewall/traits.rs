@@ -141,7 +141,7 @@ pub trait Firewall {
 
     /// Returns whether [`Firewall::install`] has found rules that may have been restored from a saved ruleset
     /// (`nft -f`). Such rules may belong to containers that were deleted after the ruleset was saved.
-    fn has_met_loaded_rules(&self) -> bool {
+    fn has_found_restored_rules(&self) -> bool {
         false
     }
 

@@ -45,7 +45,7 @@ pub struct DefaultRoute {
 
 /// A link in a third network namespace: neither the host's nor the sandbox of this call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OtherNetns {
+pub struct LinkInOtherNetns {
     /// The id that the host's kernel has for the namespace (`RTM_GETNSID`).
     pub netns_id: i32,
     /// The link. Its [`Link::parent_netns`] is `None` if its parent is a link of the host.
@@ -56,7 +56,7 @@ pub struct OtherNetns {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SearchResult {
     /// The link that was searched for.
-    Found(OtherNetns),
+    Found(LinkInOtherNetns),
     /// There is no such link.
     NotFound,
     /// No such link was found, but the links of some namespace could not be listed. So the link may exist. A container
@@ -132,7 +132,7 @@ pub trait Kernel {
     fn find_in_other_netns(
         &mut self,
         kind: Option<&str>,
-        wanted: &mut dyn FnMut(&OtherNetns) -> bool,
+        wanted: &mut dyn FnMut(&LinkInOtherNetns) -> bool,
     ) -> Result<SearchResult, KernelError>;
 
     /// Lists the default routes of the main table: IPv4 before IPv6, then by metric. A route with several next hops is

@@ -53,7 +53,7 @@ pub struct HostFirewall {
     pub(crate) has_differences: bool,
     /// Whether `install` has found rules that `nft -f` may have restored from a saved ruleset. Such rules can belong to
     /// deleted containers.
-    pub(crate) has_met_loaded_rules: bool,
+    pub(crate) has_found_restored_rules: bool,
     /// Whether `install` has registered a network or endpoint as a new owner of a shared chain. This can mean that the
     /// network's configuration has changed, so `install` then searches for stale chains.
     pub(crate) has_new_owners: bool,
@@ -89,7 +89,7 @@ impl HostFirewall {
             is_missing_from_zone: false,
             planned_members: Vec::new(),
             has_differences: false,
-            has_met_loaded_rules: false,
+            has_found_restored_rules: false,
             has_new_owners: false,
             has_changed_accept_setting: false,
             is_own_address,
@@ -274,7 +274,7 @@ impl HostFirewall {
     /// - `nft -f` has restored a saved ruleset, which may have chains of deleted containers.
     pub(crate) const fn remember_findings(&mut self, installed: InstallFindings) {
         self.has_new_owners |= installed.has_new_owners;
-        self.has_met_loaded_rules |= installed.had_loaded_owners;
+        self.has_found_restored_rules |= installed.had_loaded_owners;
     }
 
     /// Repairs cnm's accept rules in other programs' nftables tables. This needs a slow dump of all chains, so it is

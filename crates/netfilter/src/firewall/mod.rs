@@ -94,7 +94,7 @@ impl Firewall for HostFirewall {
         let is_conflict = result.as_ref().is_err_and(|error| error.errno == EEXIST);
         let may_contradict = is_conflict
             || self.has_new_owners
-            || self.has_met_loaded_rules
+            || self.has_found_restored_rules
             || self.has_differences
             || self.has_changed_accept_setting;
         if may_contradict {
@@ -211,8 +211,8 @@ impl Firewall for HostFirewall {
         }
     }
 
-    fn has_met_loaded_rules(&self) -> bool {
-        self.has_met_loaded_rules
+    fn has_found_restored_rules(&self) -> bool {
+        self.has_found_restored_rules
     }
 
     fn rule_owners(&mut self) -> Result<Vec<RuleOwner>, KernelError> {

@@ -21,7 +21,7 @@ use crate::foreign::forward_accept::{CNI_FORWARD, ForwardAccept};
 use crate::foreign::iptables_accept;
 use crate::foreign::other_tables::{self, ForwardChain};
 use crate::foreign::records::{existing_accepts, parse_comment};
-use crate::iptables::tables::{FILTER, Iptables, find_programs};
+use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants};
 use crate::iptables::{cni_forward, host_ports, masquerade};
 use crate::nftables::definition::CHAIN_OWNERS;
 use crate::nftables::features::forward_filter::FIREWALL_OWNERS;
@@ -37,14 +37,14 @@ impl HostFirewall {
         let mut rule_owners = Vec::new();
         let mut comments = Vec::new();
         // Search each iptables variant (nft or legacy, IPv4 or IPv6) that may have the table `nat`.
-        for program in find_programs(self.nft()?, NAT, None)? {
+        for program in find_iptables_variants(self.nft()?, NAT, None)? {
             Iptables::new(program, self.nft()?).read(&[NAT], |tables| {
                 rule_owners
                     .extend([host_ports::list_rule_owners(tables)?, masquerade::list_rule_owners(tables)?].concat());
                 Ok(())
             })?;
         }
-        for program in find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))? {
+        for program in find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let owners = cni_forward::list_owners(tables)?;
                 rule_owners.extend(
@@ -122,19 +122,19 @@ impl HostFirewall {
             }
         }
 
-        // `has_met_loaded_rules` makes ADD search for stale rules from a restored ruleset. Set it in two cases:
+        // `has_found_restored_rules` makes ADD search for stale rules from a restored ruleset. Set it in two cases:
         // - `is_loaded` has found a set element that `nft -f` has restored.
         // - `acceptPublishedPorts` is false. Old rules from `iptables-restore` could reopen the ports, and `is_loaded`
         //   cannot detect such rules.
         let closes_ports = forwardings(intents).any(|forwarding| forwarding.accepts_published == Some(false));
-        self.has_met_loaded_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
+        self.has_found_restored_rules |= chain_owners.iter().any(owners::is_loaded) || closes_ports;
         Ok(!stale.is_empty())
     }
 
     /// Deletes the rules of an endpoint, whichever plugin has created them.
     fn delete_endpoint(&mut self, tag: &OwnerTag, network: &str) -> Result<(), KernelError> {
         let is_endpoint_tag = |other: &OwnerTag| other == tag;
-        let programs = find_programs(self.nft()?, FILTER, Some(CNI_FORWARD))?;
+        let programs = find_iptables_variants(self.nft()?, FILTER, Some(CNI_FORWARD))?;
         // Pass no addresses (`&[]`): they are needed only to find the reference plugin's rules.
         cni_forward::remove(self.nft()?, &programs, &[], &is_endpoint_tag)?;
 

@@ -12,7 +12,7 @@ use crate::foreign::iptables_inbound::{IptablesForward, is_ufw_active};
 use crate::foreign::other_tables::{ForwardChain, RULES_WITHOUT_INBOUND};
 use crate::foreign::records::parse_comment;
 use crate::iptables::programs::{Program, Variant};
-use crate::iptables::tables::{FILTER, Iptables, find_programs};
+use crate::iptables::tables::{FILTER, Iptables, find_iptables_variants};
 use crate::wire::Nft;
 
 /// Another program's forward chain whose policy or catch-all rule drops packets. cnm may add accept rules to it.
@@ -36,7 +36,7 @@ impl HostFirewall {
     /// tables in the setting `forbiddenTables`.
     pub fn default_drop_chains(&mut self) -> Result<Vec<DefaultDropChain>, KernelError> {
         let mut chains = self.nft()?.map_or(Ok(Vec::new()), list_in_nftables)?;
-        for program @ Program { variant, family } in find_programs(self.nft()?, FILTER, Some(FORWARD))? {
+        for program @ Program { variant, family } in find_iptables_variants(self.nft()?, FILTER, Some(FORWARD))? {
             Iptables::new(program, self.nft()?).read(&[FILTER], |tables| {
                 let forward = IptablesForward::read(tables, family)?;
                 if forward.default.refuses {

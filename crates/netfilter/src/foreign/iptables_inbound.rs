@@ -217,7 +217,7 @@ pub(crate) fn is_ufw_active(tables: &mut Tables<'_>, family: Family) -> Result<b
     let has_chain = |tables: &mut Tables<'_>| tables.has_chain(FILTER, UFW_CHAIN);
     match tables {
         Tables::Netlink { nft, .. } => has_chain(&mut Tables::Netlink { nft, family: Family::V4 }),
-        Tables::Saved { .. } if family.is_v6() => Iptables::default(Family::V4, None).read(&[FILTER], has_chain),
+        Tables::Saved { .. } if family.is_v6() => Iptables::host_default(Family::V4, None).read(&[FILTER], has_chain),
         Tables::Saved { .. } => has_chain(tables),
     }
 }

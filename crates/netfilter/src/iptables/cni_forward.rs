@@ -273,7 +273,7 @@ fn split_by_family(forwarding: &Forwarding) -> impl Iterator<Item = FamilyForwar
 /// Creates the rules of an attachment.
 pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, forwarding: &Forwarding) -> Result<(), KernelError> {
     split_by_family(forwarding).try_for_each(|attachment| {
-        let mut iptables = Iptables::default(attachment.family, nft.as_deref_mut());
+        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
         iptables.change(&[FILTER], &mut |tables| attachment.install(tables, owner))
     })
 }
@@ -282,7 +282,7 @@ pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, forwarding: &For
 pub(crate) fn compare(mut nft: Option<&mut Nft>, forwarding: &Forwarding) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for attachment in split_by_family(forwarding) {
-        let mut iptables = Iptables::default(attachment.family, nft.as_deref_mut());
+        let mut iptables = Iptables::host_default(attachment.family, nft.as_deref_mut());
         differences.extend(iptables.read(&[FILTER], |tables| attachment.compare(tables))?);
     }
     Ok(differences)

@@ -28,7 +28,7 @@ use self::chains::{HOSTPORT_DNAT, NAT, OLD_SNAT, RAW, old_snat_chain, parse_redi
 use self::planner::Planner;
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, Target};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_programs};
+use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::redirection::Redirection;
 use crate::wire::Nft;
 
@@ -77,7 +77,7 @@ pub(crate) fn install(
 ) -> Result<Vec<Redirection>, KernelError> {
     let planner = Planner::new(owner, publication);
     let mut other_redirections = Vec::new();
-    Iptables::default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
+    Iptables::host_default(planner.family, nft).change(&[NAT, RAW], &mut |tables| {
         let (changes, redirections) = planner.install(tables)?;
         other_redirections = redirections;
         Ok(changes)
@@ -92,7 +92,7 @@ pub(crate) fn compare(
     publication: &Publication,
 ) -> Result<Vec<String>, KernelError> {
     let planner = Planner::new(owner, publication);
-    let missing = Iptables::default(planner.family, nft).read(&[NAT, RAW], |tables| planner.missing(tables))?;
+    let missing = Iptables::host_default(planner.family, nft).read(&[NAT, RAW], |tables| planner.missing(tables))?;
     Ok(missing.iter().map(RequiredRule::to_string).collect())
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn compare(
 pub(crate) fn list_redirections(mut nft: Option<&mut Nft>) -> Result<Vec<Redirection>, KernelError> {
     let mut redirections = Vec::new();
     // A `program` is a variant of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
-    for program in find_programs(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
+    for program in find_iptables_variants(nft.as_deref_mut(), NAT, Some(HOSTPORT_DNAT))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
         let rules = iptables.read(&[NAT], |tables| tables.all_rules(NAT, &|rule| parse_redirection(rule).is_some()))?;
         let of_containers = rules.iter().filter(|listed| listed.chain.starts_with("CNI-DN-"));
@@ -137,7 +137,7 @@ pub(crate) fn remove(
     owner: &Owner,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
-    let programs = find_programs(nft.as_deref_mut(), NAT, Some(&dnat_chain(owner)))?;
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&dnat_chain(owner)))?;
     change_all(nft, &programs, NAT, |_, tables| plan_deletion(tables, owner, deleted))
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn remove_invalid(
     keep: &dyn Fn(&str) -> bool,
     deleted: &mut Vec<Redirection>,
 ) -> Result<(), KernelError> {
-    let programs = find_programs(nft.as_deref_mut(), NAT, None)?;
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
         let owners = find_stale_owners(tables, network, keep)?;
         let changes = owners.iter().map(|owner| plan_deletion(tables, owner, deleted));

@@ -17,7 +17,7 @@ use model::{Family, KernelError, Owner, RuleOwner};
 
 use crate::iptables::change::Change;
 use crate::iptables::rule::{Rule, comment};
-use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_programs};
+use crate::iptables::tables::{Iptables, RequiredRule, Tables, change_all, find_iptables_variants};
 use crate::wire::Nft;
 
 const NAT: &str = "nat";
@@ -128,7 +128,7 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
 /// Creates the missing rules that masquerade an attachment's addresses.
 pub(crate) fn install(mut nft: Option<&mut Nft>, owner: &Owner, masqueraded: &Masqueraded) -> Result<(), KernelError> {
     by_family(owner, masqueraded).try_for_each(|(family, rules)| {
-        Iptables::default(family, nft.as_deref_mut()).change(&[NAT], &mut |tables| {
+        Iptables::host_default(family, nft.as_deref_mut()).change(&[NAT], &mut |tables| {
             let missing = tables.missing(rules.clone())?;
             tables.create(missing)
         })
@@ -143,7 +143,8 @@ pub(crate) fn compare(
 ) -> Result<Vec<String>, KernelError> {
     let mut differences = Vec::new();
     for (family, rules) in by_family(owner, masqueraded) {
-        let missing = Iptables::default(family, nft.as_deref_mut()).read(&[NAT], |tables| tables.missing(rules))?;
+        let missing =
+            Iptables::host_default(family, nft.as_deref_mut()).read(&[NAT], |tables| tables.missing(rules))?;
         differences.extend(missing.iter().map(RequiredRule::to_string));
     }
     Ok(differences)
@@ -154,7 +155,7 @@ pub(crate) fn compare(
 pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNet]) -> Result<(), KernelError> {
     let chain = owner.masquerade_chain();
     // Find the variants of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
-    let programs = find_programs(nft.as_deref_mut(), NAT, Some(&chain))?;
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
     change_all(nft, &programs, NAT, |program, tables| delete(tables, &chain, &of_family(addresses, program.family)))
 }
 
@@ -164,7 +165,7 @@ pub(crate) fn remove_invalid(
     network: &str,
     keep: &dyn Fn(&str) -> bool,
 ) -> Result<(), KernelError> {
-    let programs = find_programs(nft.as_deref_mut(), NAT, None)?;
+    let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
         let chains = unused_chains(tables, network, keep)?;
         let changes = chains.iter().map(|chain| delete(tables, chain, &[]));

@@ -291,7 +291,7 @@ impl<'a> Iptables<'a> {
     }
 
     /// Returns the variant that the host calls `iptables` or `ip6tables`.
-    pub(crate) fn default(family: Family, nft: Option<&'a mut Nft>) -> Self {
+    pub(crate) fn host_default(family: Family, nft: Option<&'a mut Nft>) -> Self {
         Self::new(Program::default(family), nft)
     }
 
@@ -345,7 +345,7 @@ pub(crate) fn change_all(
 }
 
 /// Returns the variants of iptables that may have the chain, or the table if `chain` is `None`.
-pub(crate) fn find_programs(
+pub(crate) fn find_iptables_variants(
     nft: Option<&mut Nft>,
     table: &'static str,
     chain: Option<&str>,
@@ -362,7 +362,7 @@ pub(crate) fn find_programs(
 
 /// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.
 pub(crate) fn has_chain(mut nft: Option<&mut Nft>, table: &'static str, chain: &str) -> Result<bool, KernelError> {
-    for program in find_programs(nft.as_deref_mut(), table, Some(chain))? {
+    for program in find_iptables_variants(nft.as_deref_mut(), table, Some(chain))? {
         let mut iptables = Iptables::new(program, nft.as_deref_mut());
         if iptables.read(&[table], |tables| tables.has_chain(table, chain))? {
             return Ok(true);

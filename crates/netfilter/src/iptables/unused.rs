@@ -9,7 +9,7 @@ use crate::foreign::forward_accept::{CNI_FORWARD, FORWARD};
 use crate::iptables::change::Change;
 use crate::iptables::nf_tables_variant::nft_table;
 use crate::iptables::programs::Variant;
-use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
+use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
 use crate::wire::{Nft, Step};
 
 /// Deletes `CNI-FORWARD` and the administrator's chain `admin` from `iptables-nft` and `iptables-legacy`, if the only
@@ -17,7 +17,7 @@ use crate::wire::{Nft, Step};
 ///
 /// Also deletes the table `filter` of `iptables-nft` if it is then empty.
 pub(crate) fn delete_forward_chains(mut nft: Option<&mut Nft>, admin: &str) -> Result<(), KernelError> {
-    let programs = find_programs(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
+    let programs = find_iptables_variants(nft.as_deref_mut(), FILTER, Some(CNI_FORWARD))?;
     change_all(nft.as_deref_mut(), &programs, FILTER, |_, tables| plan_deletion(tables, admin))?;
 
     let Some(nft) = nft else { return Ok(()) };

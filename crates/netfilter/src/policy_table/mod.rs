@@ -71,8 +71,8 @@ impl PolicyTable {
                 let element = |(condition, member): &(Condition, _)| written.sets[condition].element(*member);
                 steps.extend(changes.removed.iter().map(element).map(Step::DeleteElement));
                 steps.extend(changes.added.iter().map(element).map(Step::AddElement));
-                // `has_other_filters` means that `ruleset.filters` has changed, not just the members of sets.
-                if changes.has_other_filters {
+                // `have_filters_changed` means that `ruleset.filters` has changed, not just the members of sets.
+                if changes.have_filters_changed {
                     self.replace_filters(&mut written, ruleset, steps)?;
                 } else {
                     self.commit(&steps)?;

@@ -40,7 +40,7 @@ impl MatchedRule {
 
     /// Whether the rule is in a table that cnm leaves alone. cnm keeps its accept rules out of a table that is listed
     /// in `forbiddenTables`, or that looks like a VPN's kill switch.
-    pub fn is_in_untouched_table(&self, family: Family) -> Result<bool, KernelError> {
+    pub fn is_in_excluded_table(&self, family: Family) -> Result<bool, KernelError> {
         let (mut nft, _) = Nft::open(&[])?;
         match ForwardChain::list(&mut nft)?.iter().find(|chain| chain.table == self.table) {
             Some(chain) => chain.is_table_excluded(&mut nft, family),

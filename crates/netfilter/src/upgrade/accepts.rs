@@ -19,7 +19,7 @@ use crate::foreign::records::existing_accepts;
 use crate::foreign::{iptables_accept, other_tables};
 use crate::iptables::change::Change;
 use crate::iptables::cni_forward;
-use crate::iptables::tables::{FILTER, Tables, change_all, find_programs};
+use crate::iptables::tables::{FILTER, Tables, change_all, find_iptables_variants};
 use crate::upgrade::outdated_rules::{outdated_address_rules, outdated_subnet_rules};
 use crate::wire::Nft;
 
@@ -30,7 +30,7 @@ const SUBNETS_PER_TRANSACTION: usize = 32;
 /// tables.
 pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     // `programs` are the variants of iptables (nft, legacy) that may have the chain `CNI-FORWARD`.
-    let programs = find_programs(Some(nft), FILTER, Some(CNI_FORWARD))?;
+    let programs = find_iptables_variants(Some(nft), FILTER, Some(CNI_FORWARD))?;
     let mut errors = Errors::default();
     // First upgrade the rules for whole subnets: in other programs' nftables tables, and then in iptables.
     for chunk in existing_accepts(nft)?.chunks(SUBNETS_PER_TRANSACTION) {

@@ -76,7 +76,7 @@ pub fn inherit_options<'a>(
 
 /// Checks that an engine's new configuration of an overlay gives the same links, rules and addresses as the existing
 /// configuration. The error names the first setting that differs.
-pub fn check_same(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
+pub fn check_same_overlay_settings(new: &NetworkConfig, existing: &NetworkConfig) -> Result<(), Error> {
     let new_keys = network_wide_keys(new)?;
     let existing_keys = network_wide_keys(existing)?;
     let definition_difference =

@@ -21,7 +21,7 @@ use libcni::cache::Attachment;
 use libcni::endpoint::{LinkState, Locator, NetnsState};
 use libcni::plugin_chain::network_of;
 use libcni::plugin_kind::PluginKind;
-use libcni::runtime::{PLUGINS, Runtime};
+use libcni::runtime::{DEFAULT_CNI_PATH, Runtime};
 use libcni::sandbox::Sandbox;
 use model::{Change, Kernel, LinkName};
 use system::programs::is_own_binary;
@@ -76,7 +76,7 @@ pub fn mark_endpoints(runtime: &Runtime) -> Result<usize, Error> {
 /// plugin directory still has another project's binary of that name.
 fn time_of_replacement(runtime: &Runtime, name: &str) -> Option<SystemTime> {
     let mut replacement_times = Vec::new();
-    let directories = runtime.path.split(':').chain(PLUGINS.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
+    let directories = runtime.path.split(':').chain(DEFAULT_CNI_PATH.split(':')).chain(BUNDLED_PLUGINS).map(Path::new);
     for directory in directories.filter(|directory| directory.join(name).exists()) {
         if !is_own_binary(&directory.join(name)).ok()? {
             return None;

@@ -231,7 +231,7 @@ pub fn examine_network(runtime: &Runtime, argument: &str) -> Result<NetworkRepor
             // The overlay exists only on other hosts. Fail if `cnm` could not create it on this host.
             remote_overlays::settings_for_creation(&network.name).map(|_| network)?
         }
-        _ => store::described_network(runtime, argument)?,
+        _ => store::network_from_file_or_results(runtime, argument)?,
     };
     let mut findings = Findings::default();
     let has_status = examine_cni_status(&mut findings, runtime, &network)?;

@@ -54,7 +54,7 @@ pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<Netw
 
 /// Returns the network with this name or id. Unlike [`network_or_suggest_create`], also finds a network that has no
 /// configuration file, from its containers' saved CNI [`results`].
-pub fn described_network(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
+pub fn network_from_file_or_results(runtime: &Runtime, argument: &str) -> Result<NetworkConfig, Error> {
     let mut networks = networks(runtime)?;
     // Search the saved results even if a built-in network matches. nerdctl, for example, has its own network `bridge`,
     // which takes precedence over cnm's built-in `bridge`.

@@ -25,7 +25,7 @@ fn an_update_equals_a_new_translation_and_reports_each_change() {
             let ruleset = translator.ruleset();
             assert_eq!(ruleset, Translator::new(&cluster).ruleset(), "seed {seed}, step {step}");
 
-            assert_eq!(changes.has_other_filters, previous.filters != ruleset.filters);
+            assert_eq!(changes.have_filters_changed, previous.filters != ruleset.filters);
             let permits = previous.filters.keys().flat_map(|filter| &filter.permits);
             let used = Vec::from_iter(permits.flat_map(|permit| &permit.conditions));
             assert!(previous.members.keys().all(|condition| used.contains(&condition)), "a group has no set");

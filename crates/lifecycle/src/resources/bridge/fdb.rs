@@ -12,11 +12,16 @@ use model::{Change, FdbEntry, LinkName, Netns};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
-/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `exact`,
+/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `floods_only_to_listed`,
 /// also deletes the flood entries that are not in `entries`.
-pub(crate) fn ensure(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
+pub(crate) fn ensure(
+    session: &mut Session<'_>,
+    link: &str,
+    entries: &[FdbEntry],
+    floods_only_to_listed: bool,
+) -> Result<(), Error> {
     let index = session.index(Netns::Host, link)?;
-    if exact && !session.has_created(link) {
+    if floods_only_to_listed && !session.has_created(link) {
         delete_other_hosts(session, index, entries)?;
     }
     for entry in entries {
@@ -36,7 +41,12 @@ fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]
     Ok(())
 }
 
-pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry], exact: bool) -> Result<(), Error> {
+pub(crate) fn check(
+    session: &mut Session<'_>,
+    link: &str,
+    entries: &[FdbEntry],
+    floods_only_to_listed: bool,
+) -> Result<(), Error> {
     let object = |entry: &FdbEntry| format!("forwarding entry {entry} of {link} on the host");
     let index = session.link(Netns::Host, link)?.map_or(0, |link| link.index);
     let listed = session.kernel.fdb(Netns::Host, index)?;
@@ -45,7 +55,9 @@ pub(crate) fn check(session: &mut Session<'_>, link: &str, entries: &[FdbEntry],
         return Err(missing(object(lost)));
     }
     match listed.iter().find(|entry| entry.floods_to().is_some() && !entries.contains(entry)) {
-        Some(other) if exact => Err(drift(object(other), "floods to a host that is no peer of this network")),
+        Some(other) if floods_only_to_listed => {
+            Err(drift(object(other), "floods to a host that is no peer of this network"))
+        }
         Some(_) | None => Ok(()),
     }
 }

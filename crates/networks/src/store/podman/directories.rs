@@ -34,6 +34,6 @@ pub fn is_rootless(network: &NetworkConfig) -> bool {
 
 /// Whether this process runs in the right namespaces to manage a network's containers. A rootless network requires
 /// rootless podman's namespaces, and every other network requires the host's.
-pub fn is_here(network: &NetworkConfig) -> bool {
+pub fn is_manageable_here(network: &NetworkConfig) -> bool {
     is_rootless_podman() == is_rootless(network)
 }

@@ -67,7 +67,7 @@ pub(super) fn explain(
     match cause.rule.as_deref() {
         _ if !is_default_drop => {}
         // An untouched table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
-        Some(rule) if rule.matched.is_in_untouched_table(family)? => {
+        Some(rule) if rule.matched.is_in_excluded_table(family)? => {
             let reason = if is_forbidden_table { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
                 "chain {} of table {table} drops the packets of {subnet} that its own rules do not accept; cnm adds \
