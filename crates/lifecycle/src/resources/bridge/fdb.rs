@@ -12,8 +12,8 @@ use model::{Change, FdbEntry, LinkName, Netns};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
-/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them. With `floods_only_to_listed`,
-/// also deletes the flood entries that are not in `entries`.
+/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them.
+/// With `floods_only_to_listed`, also deletes the flood entries that are not in `entries`.
 pub(crate) fn ensure(
     session: &mut Session<'_>,
     link: &str,
