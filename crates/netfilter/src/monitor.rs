@@ -73,6 +73,8 @@ impl FirewallMonitor {
         let Self { socket, damage, forward_chains } = self;
         let mut changes = Vec::new();
         loop {
+            // The callback returns `true` to continue with the datagram's next message. `Ok(false)` means that no
+            // datagram was queued.
             let received = socket.receive_now(|message| {
                 match Notification::read(&message) {
                     Some(Notification { event: Event::Committed { program }, .. }) => {

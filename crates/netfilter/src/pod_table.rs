@@ -36,15 +36,15 @@ fn node_set(family: Family) -> &'static Set {
     if family.is_v6() { &NODES6 } else { &NODES4 }
 }
 
-/// Returns the set for the directly routed `podCIDRs` that have the prefix length of `mask`. One plain set per prefix
-/// length is faster to update than a single interval set, whose elements the kernel copies for each change.
-fn direct_set(mask: IpNet) -> &'static Set {
+/// Returns the set for the directly routed `podCIDRs` that have the family and prefix length of `net`. One plain set
+/// per prefix length is faster to update than a single interval set, whose elements the kernel copies for each change.
+fn direct_set(net: IpNet) -> &'static Set {
     fn sets(version: u8, key: &'static [DataType], bits: u8) -> Vec<Set> {
         (0..=bits).map(|length| Set { table: TABLE, ..set(format!("direct{version}_{length}").leak(), key) }).collect()
     }
     static SETS: LazyLock<[Vec<Set>; 2]> =
         LazyLock::new(|| [sets(4, &[DataType::Ipv4], 32), sets(6, &[DataType::Ipv6], 128)]);
-    &SETS[Family::of(mask.addr()) as usize][usize::from(mask.prefix_len())]
+    &SETS[Family::of(net.addr()) as usize][usize::from(net.prefix_len())]
 }
 
 /// The settings of this node from which the rules of `inet cnm-pods` are built.
@@ -220,7 +220,7 @@ impl PodRules {
             let (name, point) =
                 if vxlan.is_used { ("prerouting", HookPoint::Prerouting) } else { ("input", HookPoint::Input) };
             // The VNI is the upper 24 bits of a 32-bit word in the VXLAN header.
-            let packets = vxlan.to_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
+            let packets = vxlan.match_vxlan_port().is(Selector::VNI, (vxlan.vni << 8).to_be_bytes());
             let jump = packets
                 .verdict(Verdict::Goto(SENDERS_CHAIN.into()))
                 .comment(&format!("vni {}, port {}", vxlan.vni, vxlan.port));
@@ -244,6 +244,7 @@ impl PodRules {
     /// Packets pass if their `interface` is the tunnel, a local pod's veth or `lo`. Other packets are dropped if they
     /// have a pod's address. `match_address` selects the source or the destination address.
     fn drop_clear_text(&self, interface: Selector, match_address: fn(Rule, IpNet) -> Rule) -> Vec<Rule> {
+        // The prefix has no terminating NUL, so the comparison matches `veth*`.
         let mut rules = vec![leave_chain(Rule::default().is(interface, POD_LINK_PREFIX), "a pod of this node")];
         for (name, reason) in [(self.tunnel, "encrypted"), ("lo", "this node")] {
             rules.push(leave_chain(Rule::default().is(interface, Key::default().ifname(name).into_bytes()), reason));
@@ -260,7 +261,8 @@ impl PodRules {
         let mut rules = Vec::new();
         if let Some(vxlan) = &self.vxlan {
             // Drop the VXLAN packets that this node would forward to another node, for example from a pod.
-            let forwarded = vxlan.to_node(vxlan.to_port()).saddr_not_local().verdict(Verdict::Drop);
+            let forwarded =
+                vxlan.match_node_destination(vxlan.match_vxlan_port()).saddr_not_local().verdict(Verdict::Drop);
             rules.push(forwarded.comment("after masquerading, they would seem to come from this node"));
         }
 
@@ -312,11 +314,11 @@ fn leave_chain(rule: Rule, reason: &str) -> Rule {
 }
 
 impl VxlanEndpoint {
-    fn to_port(&self) -> Rule {
+    fn match_vxlan_port(&self) -> Rule {
         Rule::default().port(Protocol::Udp, Selector::DPORT, self.port)
     }
 
-    fn to_node(&self, rule: Rule) -> Rule {
+    fn match_node_destination(&self, rule: Rule) -> Rule {
         let family = Family::of(self.address);
         rule.family(family).lookup(&[Selector::daddr(family)], node_set(family))
     }
@@ -343,7 +345,9 @@ impl VxlanEndpoint {
         }
         rules.extend([
             Rule::default().daddr_local().verdict(Verdict::Drop).comment("others would send packets into the tunnel"),
-            self.to_node(Rule::default()).verdict(Verdict::Drop).comment("a pod may forge the address of this node"),
+            self.match_node_destination(Rule::default())
+                .verdict(Verdict::Drop)
+                .comment("a pod may forge the address of this node"),
         ]);
         rules
     }

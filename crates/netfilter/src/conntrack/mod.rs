@@ -112,7 +112,7 @@ pub(crate) fn delete_without_target(
             } else if !UDP_AND_SCTP.contains(&protocol) {
                 false
             } else if !is_redirected {
-                // A connection to the host itself began while the port had no container.
+                // If the connection ends at the host itself, it began while the port had no container.
                 host_addresses.contains(target.ip())?
             } else {
                 // The connection leads to none of the port's old or new containers. If it leads to an ingress address

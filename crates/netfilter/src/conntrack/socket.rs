@@ -146,13 +146,14 @@ impl Conntrack {
         Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.0]))?.into_iter().flatten().collect())
     }
 
+    /// Dumps the connections of both address families, and collects the values that `select` returns for them.
     fn dump_all<T>(&mut self, select: impl Fn(Flow) -> Option<T>) -> Result<Vec<T>, KernelError> {
-        let of_all_families = |batch: &mut Batch| {
+        let write_request = |batch: &mut Batch| {
             batch.message(GET, flags::DUMP, &[0; HEADER]);
         };
         let collect =
             |selected: &mut Vec<T>, message: Message<'_>| selected.extend(parse_flow(&message).and_then(&select));
-        self.socket.dump(of_all_families, collect).map_err(|refusal| refused("list the tracked connections", refusal))
+        self.socket.dump(write_request, collect).map_err(|refusal| refused("list the tracked connections", refusal))
     }
 
     /// Deletes connections. Ignores connections that have ended meanwhile.

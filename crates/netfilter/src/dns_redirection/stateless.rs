@@ -78,13 +78,17 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
     // An ICMP error quotes the query's IP header. These are the lengths of that header and of its last field, the
     // destination address.
     let ip_header_length = if address.is_ipv6() { 40 } else { 20 };
-    let length = if address.is_ipv6() { 16 } else { 4 };
-    let daddr = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length - length, length };
+    let address_length = if address.is_ipv6() { 16 } else { 4 };
+    let daddr = Selector::Payload {
+        base: TRANSPORT_HEADER,
+        offset: ICMP_HEADER + ip_header_length - address_length,
+        length: address_length,
+    };
     let dport = Selector::Payload { base: TRANSPORT_HEADER, offset: ICMP_HEADER + ip_header_length + 2, length: 2 };
 
-    let error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
-    let of_socket = error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
+    let icmp_error = Rule::default().family(Family::of(address)).l4proto(icmp).is(Selector::ICMP_TYPE, [unreachable]);
+    let quoting_query = icmp_error.is(daddr, octets(socket.ip())).is(dport, socket.port().to_be_bytes());
     let restored =
-        of_socket.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
+        quoting_query.set(daddr, octets(address), CHECKSUM_OFFSET).set(dport, DNS_PORT.to_be_bytes(), CHECKSUM_OFFSET);
     restored.comment("the resolver is not running")
 }

@@ -26,8 +26,8 @@ use crate::nftables::{RequiredObjects, modules, ruleset, upgrade};
 use crate::upgrade::accepts::upgrade_accepts;
 use crate::wire::{Nft, Reply, cache};
 
-/// Installs, checks and deletes cnm's firewall rules on the host. It works in the network namespace in which the
-/// calling thread is at the first use.
+/// Installs, checks and deletes cnm's firewall rules on the host. The first use binds it to the calling
+/// thread's network namespace.
 #[derive(Debug)]
 pub struct HostFirewall {
     /// The names of the overlays that are known to use `overlay-agent`, because `restore_vxlan_filter` has seen the
@@ -40,7 +40,7 @@ pub struct HostFirewall {
     /// The kernel's replies to [`upgrade::REQUESTS`], which show whether cnm's tables have the current layout. Empty
     /// after [`HostFirewall::upgrade`] has used them.
     layout_replies: Vec<Reply>,
-    /// Whether the kernel has the modules for cnm's rules. `None` until the first check.
+    /// The result of checking that the kernel has the modules for cnm's rules. `None` until the first check.
     has_modules: Option<Result<(), KernelError>>,
     /// Whether `compare` has found a subnet missing from its firewalld zone. If so, `add_to_zones` adds the subnets
     /// even if cnm has recorded them as added.
@@ -212,15 +212,15 @@ impl HostFirewall {
             result = ruleset::install_with(nft, &required, &requests, &mut plan_iptables_accepts);
         }
 
-        let installed = result.map_err(|error| explain_missing_feature(error, nft))?;
-        self.remember_findings(installed);
+        let findings = result.map_err(|error| explain_missing_feature(error, nft))?;
+        self.remember_findings(findings);
         self.has_changed_accept_setting |= is_firewall_plugin && has_other_accept_setting(&accepts, &last_replies);
         self.restore_in_other_tables(&accepts)?;
 
         // Decide whether the subnet may still lack its accept rules in iptables-legacy. That is the case if its
         // nftables chains were just created. It is also the case if `nft -f` has restored these chains
         // (`had_loaded_owners`), because `nft` does not restore iptables-legacy.
-        let is_new = installed.has_new_chains || installed.had_loaded_owners;
+        let is_new = findings.has_new_chains || findings.had_loaded_owners;
         let state = if is_new { iptables_accept::SubnetState::New } else { iptables_accept::SubnetState::Known };
         iptables_accept::create_in_legacy(self.required_nft()?, &accepts, admin_chain, state)?;
         if !accepts.is_empty() {
@@ -264,17 +264,17 @@ impl HostFirewall {
         }
 
         // Ignore the error: the iptables backend must also work on kernels that lack nftables modules.
-        let installed = ruleset::install(nft, &required).unwrap_or_default();
-        self.remember_findings(installed);
+        let findings = ruleset::install(nft, &required).unwrap_or_default();
+        self.remember_findings(findings);
     }
 
     /// Remembers whether `ruleset::install` has seen signs of stale chains, for a later cleanup:
     ///
     /// - A network or endpoint has started to use another chain, so its configuration may have changed.
     /// - `nft -f` has restored a saved ruleset, which may have chains of deleted containers.
-    pub(crate) const fn remember_findings(&mut self, installed: InstallFindings) {
-        self.has_new_owners |= installed.has_new_owners;
-        self.has_found_restored_rules |= installed.had_loaded_owners;
+    pub(crate) const fn remember_findings(&mut self, findings: InstallFindings) {
+        self.has_new_owners |= findings.has_new_owners;
+        self.has_found_restored_rules |= findings.had_loaded_owners;
     }
 
     /// Repairs cnm's accept rules in other programs' nftables tables. This needs a slow dump of all chains, so it is

@@ -4,7 +4,7 @@
 //! - `owner` identifies the container's interface for which the plugin was called.
 //! - *Accept rules* let containers' packets through other programs' firewalls, as configured in `FirewallSettings`.
 //!
-//! The module `reference` handles the rules that the CNI reference plugins have created.
+//! The module `nftables::reference` handles the nftables rules that the CNI reference plugins have created.
 
 pub(crate) mod host;
 mod ingress;
@@ -62,7 +62,7 @@ impl Firewall for HostFirewall {
     fn needs_exclusive_lock(&mut self, intents: &[Intent]) -> bool {
         // With the iptables programs, reading and writing the rules are separate commands. No other plugin may change
         // the rules in between.
-        publishing::use_iptables(intents) || self.may_run_iptables_binaries(intents)
+        publishing::has_iptables_ports(intents) || self.may_run_iptables_binaries(intents)
     }
 
     fn has_outdated_rules(&mut self, network: &str) -> Result<bool, KernelError> {

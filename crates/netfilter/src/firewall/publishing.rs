@@ -26,7 +26,8 @@ fn publications(intents: &[Intent], backend: Backend) -> Vec<&Publication> {
     publications.collect()
 }
 
-pub(super) fn use_iptables(intents: &[Intent]) -> bool {
+/// Whether a plugin requests to publish any port with the iptables backend.
+pub(super) fn has_iptables_ports(intents: &[Intent]) -> bool {
     !publications(intents, Backend::Iptables).is_empty()
 }
 
@@ -41,7 +42,8 @@ impl HostFirewall {
                 check_ingress_enabled(nft, publication)?;
             }
 
-            // The valid redirections include other containers' redirections of the same host ports.
+            // Several containers can publish the same host port. `install` returns the redirections of all of them, so
+            // that `delete_misdirected` keeps their connections.
             let valid_redirections = nftables::ports::install(nft, owner, &by_nftables)
                 .map_err(|error| explain_missing_feature(error, nft))?;
             // Add the rules for ports with portmap's `conditionsV4` or `conditionsV6`.

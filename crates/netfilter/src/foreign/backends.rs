@@ -126,14 +126,14 @@ impl HostFirewall {
                 // Other programs' nftables tables and firewalld can still drop the packets, so they need accept rules,
                 // too. First create the empty chains in `inet cnm` whose names say which accept rules are needed.
                 let required = RequiredObjects::beside_iptables(owner, forwarding);
-                let installed = ruleset::install(nft, &required)?;
+                let findings = ruleset::install(nft, &required)?;
                 let accepts = required.accepts();
                 let replies = nft.ask(&[setting_requests(&accepts), vec![FIREWALLD_REQUEST]].concat())?.replies;
                 // Remember any sign that the network's configuration has changed, such as another value of
                 // `acceptPublishedPorts`. `Firewall::install` then deletes the chains that contradict the new
                 // configuration.
                 self.has_changed_accept_setting |= has_other_accept_setting(&accepts, &replies);
-                self.remember_findings(installed);
+                self.remember_findings(findings);
                 self.restore_in_other_tables(&accepts)?;
                 self.plan_zone(&owner.network, intents, &accepts, replies.last());
             }

@@ -27,8 +27,8 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
     let busctl = programs::find("busctl", "systemd")?;
     let signature = "s".repeat(arguments.len());
     let words = [&["--system", "--timeout=30", "call"], &object[..], &[method, &signature], arguments].concat();
-    // The last argument is stdin.
-    let reply = programs::run(&busctl, &words, "");
+    let stdin = "";
+    let reply = programs::run(&busctl, &words, stdin);
     reply
         .map(|text| text.trim().to_owned())
         .map_err(|error| KernelError { message: format!("D-Bus: {}", error.message), ..error })
@@ -37,8 +37,8 @@ fn call(object: [&str; 3], method: &str, arguments: &[&str]) -> Result<String, K
 /// Whether firewalld is running. Avoids starting `busctl` on a host without firewalld or without a system bus.
 pub(crate) fn is_running() -> bool {
     let exists = |file: &str| Path::new(file).exists();
-    // Under a rootless runtime, `run_path` hides the host's D-Bus socket. That is intended: the host's firewalld does
-    // not filter packets in the runtime's network namespace.
+    // Under a rootless runtime, `run_path` returns a private path, so the host's D-Bus socket is not found. That is
+    // intended: the host's firewalld does not filter packets in the runtime's network namespace.
     let can_run = POLICIES.into_iter().any(exists) && system::user_namespace::run_path(SOCKET).exists();
     (can_run || std::env::var_os("DBUS_SYSTEM_BUS_ADDRESS").is_some())
         && call(BUS, "NameHasOwner", &[FIREWALLD]).is_ok_and(|reply| reply == "b true")

@@ -69,7 +69,8 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
     let mut replies = replies.iter();
     // Consume the replies in the order of `requests`. The first replies give the value of `acceptPublishedPorts`.
     let accepts = with_settings_from_replies(nft, accepts, &mut replies)?;
-    let has_ufw = replies.by_ref().take(2).filter(|reply| reply.exists()).count() > 0;
+    let has_ufw4 = replies.next().is_some_and(Reply::exists);
+    let has_ufw6 = replies.next().is_some_and(Reply::exists);
 
     let mut states = replies.map(Reply::chain);
     let mut differences = Vec::new();
@@ -88,7 +89,7 @@ pub(crate) fn compare(nft: &mut Nft, accepts: &[ForwardAccept], replies: &[Reply
         let tables = &mut Tables::Netlink { nft, family };
         let mut forward =
             IptablesForward::read_with_policy(tables, family, state.is_some_and(|state| state.has_policy_drop))?;
-        forward.has_ufw = Some(has_ufw);
+        forward.has_ufw = Some(has_ufw4 || has_ufw6);
         let family_differences = find_differences(tables, &forward, &family_accepts, use_counts)?.into_iter();
         differences.extend(family_differences.map(|difference| format!("{}: {difference}", nft_table(family, FILTER))));
     }
@@ -167,12 +168,12 @@ pub(crate) fn create(
     plan_steps(nft, &accepts, &|tables, family_accepts| plan_creation(tables, family_accepts, admin_chain))
 }
 
-/// Calls `changes` with the IPv4 subnets and with the IPv6 subnets. Converts the iptables changes that it returns to
+/// Calls `plan` with the IPv4 subnets and with the IPv6 subnets. Converts the iptables changes that it returns to
 /// the messages of an nf_tables transaction.
-fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], changes: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
+fn plan_steps(nft: &mut Nft, accepts: &[ForwardAccept], plan: &PlanSubnets<'_>) -> Result<Vec<Step>, KernelError> {
     let mut steps = Vec::new();
     for (family, family_accepts) in by_family(accepts) {
-        let changes = changes(&mut Tables::Netlink { nft, family }, &family_accepts)?;
+        let changes = plan(&mut Tables::Netlink { nft, family }, &family_accepts)?;
         steps.extend(nf_tables_variant::steps(nft, family, &changes)?);
     }
     Ok(steps)

@@ -201,8 +201,8 @@ pub(crate) fn plan_deletion(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
     Ok(steps)
 }
 
-/// Returns the rules that accept a subnet's outgoing packets and their responses. With `acceptPublishedPorts`, they
-/// also accept new connections to the subnet.
+/// Returns the rules that accept a subnet's outgoing packets and their responses. Unless `acceptPublishedPorts` is
+/// false, they also accept new connections to the subnet.
 ///
 /// `ct status dnat` matches connections to published ports.
 fn accept_rules(accept: &ForwardAccept, table: TableFamily) -> Vec<Rule> {

@@ -57,6 +57,7 @@ pub(crate) fn routed_chain(subnet: IpNet) -> SharedChain {
 /// Returns the accept rules that a chain name like `accept-cni0-10.1.2.0/24` describes. `None` for other kinds of
 /// chains.
 pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
+    // Only the chains that record accept rules have this scope.
     if chain.kind.scope != Scope::AnySubnet {
         return None;
     }
@@ -73,6 +74,7 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     }
     Some(ForwardAccept {
         setting_chains,
+        // The suffix `//last` counts as true, like `//published`.
         accepts_published: chain.arguments.first().map(|argument| argument != OUTBOUND_SUFFIX),
         precedes_host_rules: chain.arguments != [LAST_SUFFIX],
         ..ForwardAccept::new(&chain.name(), device, subnet, inbound)
@@ -162,7 +164,8 @@ pub(crate) fn chains_beside_iptables(forwarding: &Forwarding) -> Vec<SharedChain
 /// With `forwarding.shared`, the rules cover the address's whole subnet.
 fn accept_chain(kind: &'static ChainKind, forwarding: &Forwarding, address: IpNet) -> SharedChain {
     let subnet = if forwarding.shared { address } else { address.addr().into() };
-    let argument = forwarding.accepts_published.map(|accepts| if accepts { PUBLISHED_SUFFIX } else { OUTBOUND_SUFFIX });
+    let argument =
+        forwarding.accepts_published.map(|is_accepted| if is_accepted { PUBLISHED_SUFFIX } else { OUTBOUND_SUFFIX });
     SharedChain::of_subnet(kind, forwarding.device.as_deref().unwrap_or_default(), subnet)
         .with_arguments(argument.map(str::to_owned))
 }

@@ -202,17 +202,17 @@ fn add_member(nft: &mut Nft, network: &str, member: &Member, element: &Element) 
         // Check that a network still needs this subnet or interface in the zone. During a REPAIR, a concurrent DEL may
         // have deleted the network's rules while this process waited for firewalld.
         is_needed = required_members(&existing_accepts(nft)?).contains(member);
-        let new = if is_needed { element.clone() } else { leaving_element(element, network, member) };
+        let wanted = if is_needed { element.clone() } else { leaving_element(element, network, member) };
 
         // Delete the outdated records of `member` (a subnet or interface) from the set `firewalld_subnets`:
-        // - If `nft -f` has restored a copy of `new`, delete the copy. ADD trusts only elements that cnm has written.
+        // - If `nft -f` has restored a copy of `wanted`, delete it. ADD trusts only elements that cnm has written.
         // - If a network still needs `member`, delete the elements that schedule its removal from a firewalld zone.
-        let is_restored = |other: &Element| other.key == new.key && other.has_writer_mark != new.has_writer_mark;
-        let is_new = elements.iter().all(|other| other.key != new.key || is_restored(other));
-        elements.retain(|other| is_restored(other) || is_needed && PendingRemoval::parse(other).is_some());
+        let is_restored = |other: &Element| other.key == wanted.key && other.has_writer_mark != wanted.has_writer_mark;
+        let must_add = elements.iter().all(|other| other.key != wanted.key || is_restored(other));
+        elements.retain(|other| is_restored(other) || (is_needed && PendingRemoval::parse(other).is_some()));
         let mut steps: Vec<Step> = elements.into_iter().map(Step::DeleteElement).collect();
-        if is_new {
-            steps.push(Step::AddElement(new));
+        if must_add {
+            steps.push(Step::AddElement(wanted));
         }
         Ok((Some(generation), steps))
     })?;

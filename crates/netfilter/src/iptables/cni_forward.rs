@@ -16,7 +16,7 @@ use crate::foreign::forward_accept::{ADMIN_COMMENT, CNI_FORWARD, CNI_FORWARD_COM
 use crate::foreign::iptables_inbound::{self, Correction, IptablesForward};
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::nft_table;
-use crate::iptables::programs::{Program, with_rules};
+use crate::iptables::programs::{Program, candidate_variants};
 use crate::iptables::rule::{Rule, Target, comment, quote};
 use crate::iptables::tables::{FILTER, Iptables, Place, RequiredRule, Tables, change_all};
 use crate::upgrade::outdated_rules::{outdated_address_rule, outdated_address_rules};
@@ -230,10 +230,10 @@ fn plan_deletion(
         to_delete.extend(unused_policy_rules(tables, known, &removed, &kept)?);
     }
 
-    let is_unused = kept.is_empty() && tables.has_chain(FILTER, CNM_FORWARD)?;
+    let is_cnm_forward_unused = kept.is_empty() && tables.has_chain(FILTER, CNM_FORWARD)?;
     to_delete.extend(removed);
     let mut changes: Vec<Change> = to_delete.into_iter().map(|listed| Change::Delete(FILTER, listed)).collect();
-    if is_unused {
+    if is_cnm_forward_unused {
         changes.push(Change::DeleteChain(FILTER, CNM_FORWARD.to_owned()));
     }
     let published = Vec::from_iter(addresses.into_iter().map(ForwardAccept::of_address));
@@ -331,17 +331,18 @@ pub(crate) fn find_programs_with_rules(
     let has_cni_forward = [exists(2), exists(3)];
 
     let mut has_rules_in_nft = has_cnm_forward;
-    let Some(nft) = nft else { return Ok(with_rules(has_rules_in_nft, FILTER)) };
+    let Some(nft) = nft else { return Ok(candidate_variants(has_rules_in_nft, FILTER)) };
     for family in Family::BOTH {
         let index = family as usize;
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
+        // Without `CNM-FORWARD`, cnm has no rules for single addresses, but the reference plugin may have some.
         if !has_rules_in_nft[index] && has_cni_forward[index] && has_address {
             let rules = nft.rules(nft_table(family, FILTER), CNI_FORWARD)?;
             has_rules_in_nft[index] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
         }
     }
-    Ok(with_rules(has_rules_in_nft, FILTER))
+    Ok(candidate_variants(has_rules_in_nft, FILTER))
 }
 
 /// Deletes the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name no

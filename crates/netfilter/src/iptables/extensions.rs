@@ -29,10 +29,12 @@ impl Extension {
 
     /// Whether a match or target from the kernel equals this extension. The kernel may omit the padding at the end.
     fn equals(&self, name: &[u8], revision: u32, data: &[u8]) -> bool {
+        // xtables pads each structure to a multiple of this many bytes.
+        const ALIGNMENT: usize = 8;
         let length = self.data.len().min(data.len());
         self.name.as_bytes() == name
             && u32::from(self.revision) == revision
-            && length + 8 > self.data.len()
+            && self.data.len() - length < ALIGNMENT
             && self.data[..length] == data[..length]
     }
 }
@@ -54,18 +56,18 @@ fn address_at(data: &[u8], offset: usize, family: Family) -> Option<IpAddr> {
 
 /// Returns the match for a destination port of TCP, UDP or SCTP, or `None` for another protocol.
 fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
-    let port = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
-    let any = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
+    let port_range = [port.to_ne_bytes(), port.to_ne_bytes()].concat();
+    let all_ports = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
     Some(match Protocol::of_number(protocol)? {
         // The first and last source port, then the first and last destination port.
-        Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &any), (4, &port)]),
-        Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &any), (4, &port)]),
+        Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &all_ports), (4, &port_range)]),
+        Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &all_ports), (4, &port_range)]),
         Protocol::Sctp => {
             // `struct xt_sctp_info` with the flag `XT_SCTP_DEST_PORTS`, and its four chunk type slots unused.
             let flags = 2u32.to_ne_bytes();
             let none = [0xff];
             let values: [(usize, &[u8]); 6] =
-                [(0, &port), (268, &none), (271, &none), (274, &none), (277, &none), (284, &flags)];
+                [(0, &port_range), (268, &none), (271, &none), (274, &none), (277, &none), (284, &flags)];
             Extension::new("sctp", 0, 296, &values)
         }
     })

@@ -32,7 +32,7 @@ pub(crate) struct Masqueraded {
 }
 
 /// Returns the rules for `addresses`, which are all of one family.
-fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
+fn required_rules(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec<RequiredRule> {
     let chain = owner.masquerade_chain();
     let comment = comment(&owner.iptables_comment());
     let subnets: BTreeSet<IpNet> = addresses.iter().map(IpNet::trunc).collect();
@@ -53,7 +53,7 @@ fn required(owner: &Owner, addresses: &[IpNet], outbound: Option<IpAddr>) -> Vec
 
 /// Plans to delete the jumps to a container's chain for `addresses`, or all jumps if `addresses` is empty. The chain is
 /// deleted with the last jump from POSTROUTING.
-fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
+fn plan_deletion(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<Vec<Change>, KernelError> {
     if !tables.has_chain(NAT, chain)? {
         return Ok(Vec::new());
     }
@@ -67,6 +67,7 @@ fn delete(tables: &mut Tables<'_>, chain: &str, addresses: &[IpNet]) -> Result<V
         .jumps(NAT, &[POSTROUTING], chain)?
         .into_iter()
         .partition(|jump| addresses.is_empty() || addresses.iter().any(|address| is_for(&jump.rule, address)));
+    // If the rules were read from `iptables-save`, the list also has the jumps from chains other than POSTROUTING.
     let is_last = remaining_jumps.iter().all(|jump| jump.chain != POSTROUTING);
     if is_last {
         // The container's chain cannot be deleted while a rule jumps to it, so delete other programs' jumps, too.
@@ -111,7 +112,7 @@ fn by_family(owner: &Owner, masqueraded: &Masqueraded) -> impl Iterator<Item = (
     let families = Family::BOTH.map(|family| (family, of_family(&masqueraded.addresses, family))).into_iter();
     families.filter(|(_, addresses)| !addresses.is_empty()).map(|(family, addresses)| {
         let outbound = masqueraded.outbound.iter().copied().find(|address| Family::of(*address) == family);
-        (family, required(owner, &addresses, outbound))
+        (family, required_rules(owner, &addresses, outbound))
     })
 }
 
@@ -156,7 +157,9 @@ pub(crate) fn remove(mut nft: Option<&mut Nft>, owner: &Owner, addresses: &[IpNe
     let chain = owner.masquerade_chain();
     // Find the variants of iptables (legacy or nft, IPv4 or IPv6) that may have the chain.
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, Some(&chain))?;
-    change_all(nft, &programs, NAT, |program, tables| delete(tables, &chain, &of_family(addresses, program.family)))
+    change_all(nft, &programs, NAT, |program, tables| {
+        plan_deletion(tables, &chain, &of_family(addresses, program.family))
+    })
 }
 
 /// Deletes the masquerading rules of a network's containers, except the ids for which `keep` returns true.
@@ -168,7 +171,7 @@ pub(crate) fn remove_invalid(
     let programs = find_iptables_variants(nft.as_deref_mut(), NAT, None)?;
     change_all(nft, &programs, NAT, |_, tables| {
         let chains = unused_chains(tables, network, keep)?;
-        let changes = chains.iter().map(|chain| delete(tables, chain, &[]));
+        let changes = chains.iter().map(|chain| plan_deletion(tables, chain, &[]));
         Ok(changes.collect::<Result<Vec<_>, _>>()?.concat())
     })
 }

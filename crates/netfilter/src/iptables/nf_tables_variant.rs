@@ -36,16 +36,16 @@ pub(crate) const fn nft_table(family: Family, name: &'static str) -> Table {
 
 /// Translates an iptables rule to nf_tables. Returns `None` if cnm cannot encode one of its options.
 pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
-    let mut nft = wire::Rule::default();
+    let mut nft_rule = wire::Rule::default();
     for (device, selector) in [(&rule.in_interface, Selector::IIFNAME), (&rule.out_interface, Selector::OIFNAME)] {
         if let Some(condition) = device {
             // Compare the terminating NUL, too. Otherwise the rule would match every interface name with this prefix.
-            nft = nft.compare(selector, operator(condition), [condition.value.as_bytes(), &[0]].concat());
+            nft_rule = nft_rule.compare(selector, operator(condition), [condition.value.as_bytes(), &[0]].concat());
         }
     }
     if let Some(number) = rule.protocol {
         // The xtables matches require that the rule also declares its protocol.
-        nft = nft.l4proto(number).declare_protocol(number);
+        nft_rule = nft_rule.l4proto(number).declare_protocol(number);
     }
 
     for (net, selector) in [(&rule.source, Selector::saddr(family)), (&rule.destination, Selector::daddr(family))] {
@@ -54,26 +54,26 @@ pub(crate) fn to_nft(rule: &Rule, family: Family) -> Option<wire::Rule> {
             if Family::of(value.addr()) != family || (*is_negated && value.prefix_len() == 0) {
                 return None;
             }
-            nft = nft.address(selector, *value, operator(condition));
+            nft_rule = nft_rule.address(selector, *value, operator(condition));
         }
     }
 
     for rule_match in &rule.matches {
         let Extension { name, revision, data } = rule_match.to_kernel(rule.protocol)?;
-        nft = nft.then([Expression::Xtables { is_target: false, name, revision: revision.into(), data }]);
+        nft_rule = nft_rule.then([Expression::Xtables { is_target: false, name, revision: revision.into(), data }]);
     }
     // `iptables-nft` gives every rule a counter.
-    nft = nft.then([Expression::Counter]);
+    nft_rule = nft_rule.then([Expression::Counter]);
     Some(match &rule.target {
-        None => nft,
-        Some(Target::Accept) => nft.verdict(Verdict::Accept),
-        Some(Target::Drop) => nft.verdict(Verdict::Drop),
-        Some(Target::Return) => nft.verdict(Verdict::Return),
-        Some(Target::Jump(chain)) => nft.verdict(Verdict::Jump(chain.clone())),
-        Some(Target::Goto(chain)) => nft.verdict(Verdict::Goto(chain.clone())),
+        None => nft_rule,
+        Some(Target::Accept) => nft_rule.verdict(Verdict::Accept),
+        Some(Target::Drop) => nft_rule.verdict(Verdict::Drop),
+        Some(Target::Return) => nft_rule.verdict(Verdict::Return),
+        Some(Target::Jump(chain)) => nft_rule.verdict(Verdict::Jump(chain.clone())),
+        Some(Target::Goto(chain)) => nft_rule.verdict(Verdict::Goto(chain.clone())),
         Some(target) => {
             let Extension { name, revision, data } = target.to_kernel(family)?;
-            nft.then([Expression::Xtables { is_target: true, name, revision: revision.into(), data }])
+            nft_rule.then([Expression::Xtables { is_target: true, name, revision: revision.into(), data }])
         }
     })
 }

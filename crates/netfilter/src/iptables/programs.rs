@@ -8,7 +8,7 @@ use model::{Family, KernelError};
 
 use system::programs;
 
-/// How often a change is repeated if another program has changed the rules after they were read.
+/// How often a change is tried. An attempt can fail if another program has changed the rules after they were read.
 const ATTEMPTS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl Program {
 /// - `iptables-nft`, for each family in which the caller has found the wanted table or chain. `found_in_nft` is
 ///   `[IPv4, IPv6]`.
 /// - `iptables-legacy`, for each family in which it has `table`.
-pub(crate) fn with_rules(found_in_nft: [bool; 2], table: &str) -> Vec<Program> {
+pub(crate) fn candidate_variants(found_in_nft: [bool; 2], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
         if found_in_nft[family as usize] {

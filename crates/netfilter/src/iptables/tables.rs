@@ -17,7 +17,7 @@ use model::{Family, KernelError};
 use crate::errors::Errors;
 use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::{self, hook, nft_table};
-use crate::iptables::programs::{Program, Variant, with_rules};
+use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
 use crate::wire::{ChainState, Nft, Reply, Request};
 
@@ -188,8 +188,8 @@ impl<'a> Tables<'a> {
         for RequiredRule { table, chain, place, rule } in rules {
             for name in [Some(&*chain), rule.jump()].into_iter().flatten() {
                 // Built-in chains like `FORWARD` have a hook, and need no `CreateChain`.
-                let is_new = hook(table, name).is_none() && checked.insert((table, name.to_owned()));
-                if is_new && !self.has_chain(table, name)? {
+                let needs_check = hook(table, name).is_none() && checked.insert((table, name.to_owned()));
+                if needs_check && !self.has_chain(table, name)? {
                     changes.push(Change::CreateChain(table, name.to_owned()));
                 }
             }
@@ -311,16 +311,15 @@ impl<'a> Iptables<'a> {
     pub(crate) fn change(&mut self, tables: &[&str], plan: Plan<'_>) -> Result<(), KernelError> {
         let family = self.program.family;
         if let Some(nft) = &mut self.nft {
-            let mut plan_error = None;
+            let mut has_plan_failed = false;
             let result = nft.transact(|nft| {
                 let generation = nft.generation()?;
-                let changes =
-                    plan(&mut Tables::Netlink { nft, family }).inspect_err(|error| plan_error = Some(error.clone()))?;
+                let changes = plan(&mut Tables::Netlink { nft, family }).inspect_err(|_| has_plan_failed = true)?;
                 Ok((Some(generation), nf_tables_variant::steps(nft, family, &changes)?))
             });
             // If the netlink transaction has failed, fall back to `iptables-restore`. Do not retry if the error came
             // from the callback `plan`.
-            if result.is_ok() || plan_error.is_some() {
+            if result.is_ok() || has_plan_failed {
                 return result;
             }
         }
@@ -355,9 +354,9 @@ pub(crate) fn find_iptables_variants(
         chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
     });
     let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
-    // The two replies say whether `iptables-nft` has the wanted table or chain, for IPv4 and for IPv6. `with_rules`
-    // adds `iptables-legacy` if that variant has the table.
-    Ok(with_rules([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
+    // The two replies say whether `iptables-nft` has the wanted table or chain, for IPv4 and for IPv6.
+    // `candidate_variants` adds `iptables-legacy` if that variant has the table.
+    Ok(candidate_variants([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
 }
 
 /// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.

@@ -28,7 +28,7 @@ pub(super) fn find_overlap(nft: &mut Nft, wanted: &Element, steps: &[Step]) -> R
 }
 
 /// Returns the error for a map key that is taken: the `existing` element jumps to another chain than the `wanted`
-/// element. The error names the networks that use the other chain.
+/// element. The error names the networks that use the other chain. `Err` means that listing them has failed.
 pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element) -> Result<KernelError, KernelError> {
     let name = wanted.target().unwrap_or_default();
     let Some(SharedChain { kind, device, .. }) = SharedChain::parse(name, &KINDS) else {
@@ -56,8 +56,9 @@ pub(super) fn chain_conflict(nft: &mut Nft, wanted: &Element, existing: &Element
 pub(super) fn owner_conflict(wanted: &Element, existing: &Element) -> KernelError {
     let holder = if existing.comment.is_empty() { "an unknown program" } else { &existing.comment };
     let message = format!(
-        "the entry is needed for ({}), but belongs to {holder}; stop the container that has the entry, or run \
-         `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run `cnm prune NETWORK`",
+        "the entry is needed for this attachment or network ({}), but belongs to {holder}; stop the container that \
+         has the entry, or run `cnm disconnect NETWORK CONTAINER`; if that container was deleted, run \
+         `cnm prune NETWORK`",
         wanted.comment
     );
     KernelError::new(format!("add element {wanted} to {}", wanted.set), EEXIST, message)

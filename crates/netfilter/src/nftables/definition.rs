@@ -265,13 +265,14 @@ pub(crate) fn hash_to_key(digits: &str) -> Key {
 /// The separator before each argument in a chain's name. [`escape`] never produces it.
 const ARGUMENT_SEPARATOR: &str = "//";
 
-fn escape(device: &str) -> String {
-    let escape = |byte: u8| match byte {
+/// Encodes an interface name or an argument for a chain name. A special byte becomes `/` and two hexadecimal digits.
+fn escape(text: &str) -> String {
+    let escape_byte = |byte: u8| match byte {
         b'-' | b'_' | b'.' => char::from(byte).to_string(),
         byte if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
         byte => format!("/{byte:02x}"),
     };
-    device.bytes().map(escape).collect()
+    text.bytes().map(escape_byte).collect()
 }
 
 fn unescape(name: &str) -> Option<String> {

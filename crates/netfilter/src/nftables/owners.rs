@@ -42,6 +42,7 @@ pub(crate) fn list(nft: &mut Nft) -> Result<Vec<RuleOwner>, KernelError> {
     Ok(owners)
 }
 
+/// Returns the chain to which an element of `chain_users` refers. `None` if the chain's name cannot be parsed.
 fn chain_of(chain_owner: &Element) -> Option<SharedChain> {
     SharedChain::parse(chain_owner.target()?, &KINDS)
 }

@@ -98,8 +98,8 @@ impl RequiredObjects {
                 Intent::Masquerade { device, address, outbound, backend: Backend::Nftables } => {
                     required.add_network_chain(owner, masquerade::chain(device, *address, *outbound));
                 }
-                Intent::Isolate { device, internal, isolated } => {
-                    let kind = match (internal, isolated) {
+                Intent::Isolate { device, internal, isolated: without_icc } => {
+                    let kind = match (internal, without_icc) {
                         (false, false) => continue,
                         (true, false) => &isolation::INTERNAL,
                         (false, true) => &isolation::WITHOUT_ICC,
@@ -114,7 +114,7 @@ impl RequiredObjects {
                     required.add_inbound(owner, device, *address, *mode, trusted);
                 }
                 Intent::Ingress { device, family } => {
-                    // The routing mesh gives each container on another host a stand-in address from the range
+                    // The routing mesh gives each container on another host an alias address from the range
                     // `addresses`. Like a subnet, this range needs accept rules in other programs' firewalls.
                     let addresses = ingress_addresses(*family);
                     required.add_network_chain(owner, SharedChain::of_subnet(&records::ACCEPT_ALL, device, addresses));

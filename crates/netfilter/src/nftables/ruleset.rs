@@ -60,21 +60,21 @@ pub(crate) fn install_with(
     requests: &[Request<'_>],
     plan_more: PlanMore<'_>,
 ) -> Result<InstallFindings, KernelError> {
-    let mut installed = InstallFindings::default();
+    let mut findings = InstallFindings::default();
     nft.transact(|nft| {
         let snapshot = look_up(nft, required, requests)?;
         let new_chains =
             required.chains.iter().zip(&snapshot.chains).filter(|(_, snapshot)| snapshot.use_count.is_none());
         let mut new_chains: Vec<SharedChain> = new_chains.map(|(chain, _)| chain.clone()).collect();
-        installed.has_new_chains |= !new_chains.is_empty();
+        findings.has_new_chains |= !new_chains.is_empty();
         for (_, existing) in snapshot.elements.iter().filter(|(wanted, _)| wanted.set.name == CHAIN_OWNERS.name) {
-            installed.has_new_owners |= existing.is_none();
-            installed.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
+            findings.has_new_owners |= existing.is_none();
+            findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
         // After `nft -f` has loaded a saved ruleset, cnm's accept rules in other programs' firewalls may be missing.
         // Treat all chains as new, so that `other_tables::plan_correction` checks the accept rules of all required
         // subnets.
-        if installed.had_loaded_owners {
+        if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }
 
@@ -86,7 +86,7 @@ pub(crate) fn install_with(
         steps.extend(plan_more(nft, &snapshot.replies)?);
         Ok((Some(snapshot.generation), steps))
     })?;
-    Ok(installed)
+    Ok(findings)
 }
 
 /// Returns the conflicts with existing chains and set elements that would make [`install`] fail. Changes nothing.

@@ -58,8 +58,8 @@ impl RequiredOverlay {
 
         senders.sort_by(|one, two| one.key.cmp(&two.key));
         senders.dedup();
-        let all: Vec<String> = senders.iter().map(ToString::to_string).collect();
-        let comment = OwnerTag::shared_comment_with_hash(network, &all.join("\n"));
+        let sender_names: Vec<String> = senders.iter().map(ToString::to_string).collect();
+        let comment = OwnerTag::shared_comment_with_hash(network, &sender_names.join("\n"));
         Self { overlay, registration: overlay.registration(comment), senders }
     }
 
@@ -197,6 +197,7 @@ pub(crate) fn set_hosts(
             let registration = existing.filter(|existing| dynamic_comments.contains(&existing.comment));
             let mut steps = Vec::new();
             if registration.is_some() {
+                // This also empties the set `devices`, whose interfaces admit any sender until the hosts are known.
                 steps = replace_senders(&nft.elements(&[hosts4, hosts6, devices])?, &senders);
             }
 

@@ -50,7 +50,8 @@ pub struct PolicyTable {
 /// The nftables table, sets and chains that this process has created to enforce NetworkPolicies.
 #[derive(Debug, Default)]
 struct WrittenObjects {
-    /// The kernel's handle of the table. A table that was restored from a saved ruleset has another handle.
+    /// The kernel's reply to a look-up of the table. It contains the table's handle, which changes if the table is
+    /// restored from a saved ruleset.
     table: Option<Reply>,
     sets: BTreeMap<Condition, ConditionSets>,
     /// The number in the name of each filter's chain, such as 7 for `ingress_7`.

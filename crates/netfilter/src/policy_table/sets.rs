@@ -50,6 +50,7 @@ impl ConditionSets {
         Self { number, by_family }
     }
 
+    /// Returns the IPv4 and the IPv6 set, or the single set that serves both families.
     pub(super) fn all(&self) -> &[&'static Set] {
         if self.by_family[0] == self.by_family[1] { &self.by_family[..1] } else { &self.by_family }
     }
@@ -58,6 +59,7 @@ impl ConditionSets {
         self.by_family[Family::of(address) as usize]
     }
 
+    /// Returns the element for a pod's address. `port` is part of the key only in the sets for a named port.
     pub(super) fn element(self, (address, port): Member) -> Element {
         let set = self.set_for(address);
         let key = Key::default().address(address);

@@ -85,6 +85,8 @@ pub enum Stop {
 }
 
 impl Stop {
+    /// Whether the tracer drops the packet at the end of this hook. A bridged frame is dropped only with
+    /// `BeforeDelivery`, in the bridge's postrouting hook.
     fn applies_to(self, family: TableFamily, hook: HookPoint) -> bool {
         match (family, hook) {
             (TableFamily::Inet, HookPoint::Postrouting) => self != Self::Never,

@@ -36,7 +36,7 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     for chunk in existing_accepts(nft)?.chunks(SUBNETS_PER_TRANSACTION) {
         errors.add(nft.transact(|nft| Ok((Some(nft.generation()?), other_tables::plan_correction(nft, chunk)?))));
         errors.add(change_all(Some(nft), &programs, FILTER, |program, tables| {
-            upgrade_subnets(tables, program.family, chunk)
+            plan_subnet_upgrade(tables, program.family, chunk)
         }));
     }
     errors.into_result()?;
@@ -46,14 +46,14 @@ pub(crate) fn upgrade_accepts(nft: &mut Nft) -> Result<(), KernelError> {
     while has_more {
         has_more = false;
         change_all(Some(nft), &programs, FILTER, |_, tables| {
-            upgrade_addresses(tables, SUBNETS_PER_TRANSACTION).inspect(|changes| has_more |= !changes.is_empty())
+            plan_address_upgrade(tables, SUBNETS_PER_TRANSACTION).inspect(|changes| has_more |= !changes.is_empty())
         })?;
     }
     Ok(())
 }
 
 /// Returns the iptables changes that replace the accept rules which cnm versions before 0.3.0 wrote for these subnets.
-fn upgrade_subnets(
+fn plan_subnet_upgrade(
     tables: &mut Tables<'_>,
     family: Family,
     accepts: &[ForwardAccept],
@@ -70,7 +70,7 @@ fn upgrade_subnets(
 
 /// Plans to replace up to `count` [per-address accept rules](outdated_address_rules) from versions before 0.3.0. Skips
 /// addresses that the chain `CNM-FORWARD` does not list as belonging to one of cnm's attachments.
-fn upgrade_addresses(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
+fn plan_address_upgrade(tables: &mut Tables<'_>, count: usize) -> Result<Vec<Change>, KernelError> {
     let owned: HashSet<IpNet> = cni_forward::list_owners(tables)?.into_iter().map(|(_, address)| address).collect();
     let mut outdated = outdated_address_rules(tables)?;
     outdated.retain(|(address, _)| owned.contains(address));

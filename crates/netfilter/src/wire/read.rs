@@ -65,6 +65,7 @@ impl ListedRule {
     }
 }
 
+/// Reads a big-endian 32-bit number. Returns 0 if `value` is too short.
 pub(crate) fn be32(value: &[u8]) -> u32 {
     value.get(..4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes)
 }

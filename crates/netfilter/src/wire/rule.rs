@@ -252,10 +252,10 @@ impl Rule {
     }
 
     fn reverse_path(self, route: Route) -> Self {
-        const OIF: u32 = 1;
-        const IIF: u32 = 8;
-        const PRESENT: u32 = 32;
-        self.fib(OIF, SADDR | IIF | PRESENT, Operator::Equal, route as u32)
+        const NFT_FIB_RESULT_OIF: u32 = 1;
+        const NFTA_FIB_F_IIF: u32 = 8;
+        const NFTA_FIB_F_PRESENT: u32 = 32;
+        self.fib(NFT_FIB_RESULT_OIF, SADDR | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT, Operator::Equal, route as u32)
     }
 
     /// Appends a `fib` expression, which looks up a route. `result` selects the route's property that is compared with

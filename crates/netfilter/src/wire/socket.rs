@@ -300,14 +300,14 @@ impl Nft {
             }
         };
 
-        let name = |batch: &mut Batch| {
+        let fill = |batch: &mut Batch| {
             if let Some(chain) = chain {
                 batch.text(NFTA_RULE_CHAIN, chain);
             }
         };
         let what =
             || chain.map_or_else(|| format!("the rules of {table}"), |chain| format!("chain {chain} of {table}"));
-        self.list(MessageType::GetRule, Some(table), name, each, what)
+        self.list(MessageType::GetRule, Some(table), fill, each, what)
     }
 
     /// Returns all chains of a table, or of all tables.

@@ -11,7 +11,8 @@ use crate::wire::object::{Hook, Table, comment_data};
 use crate::wire::rule::Rule;
 use crate::wire::set::{Element, ElementPart, Set};
 
-/// The maximum number of steps per transaction. A send must fit into the socket's buffer (about 200 KiB).
+/// The usual number of steps per transaction when a long list of changes is split. A send must fit into the socket's
+/// buffer (about 200 KiB).
 pub(crate) const MAX_STEPS: usize = 128;
 
 /// One change: one message of a transaction.

@@ -89,12 +89,13 @@ impl<'a> Planner<'a> {
         };
 
         let mut rules = Vec::new();
-        let mut loopback = Some(self.loopback_rule());
+        let mut has_loopback_rule = false;
         for port in self.ports() {
             // The loopback rule exempts addresses like 127.0.0.53 from DNAT. A port's hostIP may be such an address, so
             // put the rule after the ports with a hostIP, which are sorted first.
-            if port.address().is_none() {
-                rules.extend(loopback.take());
+            if port.address().is_none() && !has_loopback_rule {
+                rules.push(self.loopback_rule());
+                has_loopback_rule = true;
             }
             let destination = port.address().map(|host| format!("-d {} ", IpNet::from(host))).unwrap_or_default();
             let packets = format!("{destination}-p {0} -m {0} --dport {1}", port.protocol, port.port);
@@ -102,11 +103,11 @@ impl<'a> Planner<'a> {
             let target = SocketAddr::new(target.addr(), port.target_port);
             rules.push(format!("{packets} -j DNAT --to-destination {target}"));
         }
-        // If this network gives the container no default route, record that by adding the `loopback` rule, whose
+        // If this network gives the container no default route, record that by adding the loopback rule, whose
         // comment is then `NO_DEFAULT_ROUTE`. When the container joins another network, ADD reads the comment to decide
         // which network serves outside clients.
-        if !self.publication.has_default_route {
-            rules.extend(loopback);
+        if !self.publication.has_default_route && !has_loopback_rule {
+            rules.push(self.loopback_rule());
         }
         rules.iter().map(|rule| RequiredRule::last(NAT, &self.chain, rule)).collect()
     }
@@ -246,17 +247,18 @@ impl<'a> Planner<'a> {
             }
         }
 
-        let same_container = format!("id: {:?}", self.owner.container);
+        let container_suffix = format!("id: {:?}", self.owner.container);
         let mut existing = ExistingPorts::default();
         for (chain, ChainJumps { owner_comment, has_unconditional }) in chains {
             let rules = tables.rules(NAT, chain, &|_| true)?;
             let has_default_route = rules.iter().all(|listed| listed.rule.comment() != Some(NO_DEFAULT_ROUTE));
-            let count_before = existing.redirections.len();
+            let mut is_same_container_and_port = false;
             for redirection in rules.iter().filter_map(|listed| parse_redirection(&listed.rule)) {
                 let mut same_port = wanted.get(&redirection.host_port()).into_iter().flatten();
                 let Some(port) = same_port.find(|port| share_host_address(&redirection, port)) else { continue };
-                if owner_comment.ends_with(&same_container) {
+                if owner_comment.ends_with(&container_suffix) {
                     existing.redirections.push(redirection);
+                    is_same_container_and_port = true;
                 } else if self.publication.may_wait {
                     existing.is_used_by_other_container = true;
                 } else if has_unconditional && self.publication.conditions.is_empty() {
@@ -268,7 +270,7 @@ impl<'a> Planner<'a> {
                     return Err(KernelError::new(format!("publish port {port} of the host"), EADDRINUSE, message));
                 }
             }
-            if existing.redirections.len() > count_before {
+            if is_same_container_and_port {
                 existing.has_default_route |= has_default_route;
                 let jumps = tables.jumps(NAT, &[HOSTPORT_DNAT], chain)?.into_iter();
                 existing.interface_jumps.extend(jumps.filter(|jump| jump.rule.in_interface.is_some()));

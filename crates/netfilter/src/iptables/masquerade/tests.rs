@@ -13,7 +13,7 @@ fn owner() -> Owner {
 }
 
 fn create(tables: &mut Tables<'_>, owner: &Owner, addresses: &[&str]) {
-    let missing = tables.missing(required(owner, &nets(addresses), None)).unwrap();
+    let missing = tables.missing(required_rules(owner, &nets(addresses), None)).unwrap();
     let changes = tables.create(missing).unwrap();
     tables.apply(changes);
 }
@@ -51,7 +51,7 @@ fn an_outbound_address_replaces_that_of_the_interface() {
 fn a_second_interface_uses_the_same_chain() {
     let mut tables = Tables::parse("");
     create(&mut tables, &owner(), &["10.1.2.3/24"]);
-    let second = required(&owner(), &nets(&["10.9.0.3/16"]), None);
+    let second = required_rules(&owner(), &nets(&["10.9.0.3/16"]), None);
     assert_eq!(tables.missing(second.clone()).unwrap().len(), 2);
     create(&mut tables, &owner(), &["10.9.0.3/16"]);
     assert_eq!(tables.missing(second).unwrap(), []);
@@ -66,17 +66,17 @@ fn the_chain_is_deleted_with_the_last_interface() {
     let mut tables = Tables::parse("");
     create(&mut tables, &owner(), &["10.1.2.3/24", "10.9.0.3/16"]);
     let first = nets(&["10.1.2.3/24"]);
-    let changes = delete(&mut tables, CHAIN, &first).unwrap();
+    let changes = plan_deletion(&mut tables, CHAIN, &first).unwrap();
     assert!(matches!(&changes[..], [Change::Delete(..)]), "{changes:?}");
     tables.apply(changes);
     assert_eq!((tables.texts(NAT, CHAIN).len(), tables.texts(NAT, POSTROUTING).len()), (3, 1));
-    let changes = delete(&mut tables, CHAIN, &[]).unwrap();
+    let changes = plan_deletion(&mut tables, CHAIN, &[]).unwrap();
     tables.apply(changes);
     assert!(!tables.has_chain(NAT, CHAIN).unwrap() && tables.texts(NAT, POSTROUTING).is_empty());
-    assert_eq!(delete(&mut tables, CHAIN, &first).unwrap(), []);
+    assert_eq!(plan_deletion(&mut tables, CHAIN, &first).unwrap(), []);
     // The chain alone, after a crash of the reference plugin.
     let saved = format!("*nat\n:{CHAIN} - [0:0]\nCOMMIT\n");
-    let changes = delete(&mut Tables::parse(&saved), CHAIN, &first).unwrap();
+    let changes = plan_deletion(&mut Tables::parse(&saved), CHAIN, &first).unwrap();
     assert_eq!(changes, [Change::DeleteChain(NAT, CHAIN.into())]);
 }
 
@@ -88,8 +88,8 @@ fn rules_of_old_reference_plugins_are_deleted() {
          -A POSTROUTING -s 10.1.2.30/32 -j {CHAIN}\nCOMMIT\n"
     );
     let mut tables = Tables::parse(&saved);
-    assert_eq!(delete(&mut tables, CHAIN, &nets(&["10.1.3.3/24"])).unwrap(), []);
-    let changes = delete(&mut tables, CHAIN, &nets(&["10.1.2.3/24"])).unwrap();
+    assert_eq!(plan_deletion(&mut tables, CHAIN, &nets(&["10.1.3.3/24"])).unwrap(), []);
+    let changes = plan_deletion(&mut tables, CHAIN, &nets(&["10.1.2.3/24"])).unwrap();
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, POSTROUTING), [format!("-s 10.1.2.30/32 -j {CHAIN}")]);
 }

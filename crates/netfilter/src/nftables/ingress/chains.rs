@@ -121,7 +121,7 @@ impl PortChain<'_> {
                 continue;
             }
 
-            // Let the counter wrap around, because `targets_set` leaks memory for each distinct id. The ids of
+            // Let `last_set_id` wrap around, because `targets_set` leaks memory for each distinct id. The ids of
             // anonymous sets must be unique only within a transaction.
             *last_set_id = *last_set_id % TRANSACTION_STEPS as u32 + 1;
             let set = targets_set(family, self.is_range(), *last_set_id);
@@ -145,7 +145,7 @@ impl PortChain<'_> {
     /// `set` yields only the address, and the rule looks the container port up in [`TARGET_PORTS`].
     fn rule(&self, family: Family, set: &'static Set, slots: u32) -> Rule {
         let address_len = if family.is_v6() { DataType::Ipv6 } else { DataType::Ipv4 }.length();
-        let select = Rule::default().family(family).l4proto(self.protocol.number()).then([
+        let rule = Rule::default().family(family).l4proto(self.protocol.number()).then([
             Expression::Load(Selector::saddr(family), FIRST_REGISTER),
             Expression::Load(Selector::SPORT, register(address_len)),
             Expression::Hash { length: (address_len + DataType::Port.length()) as u32, modulus: slots },
@@ -156,8 +156,8 @@ impl PortChain<'_> {
             Expression::Load(Selector::DPORT, register(address_len + DataType::Protocol.length())),
             Expression::Map(&TARGET_PORTS, register(address_len)),
         ];
-        let select = if self.is_range() { select.then(target_port) } else { select };
-        select.then([Expression::Dnat { family }]).comment("the containers that publish the port")
+        let rule = if self.is_range() { rule.then(target_port) } else { rule };
+        rule.then([Expression::Dnat { family }]).comment("the containers that publish the port")
     }
 }
 

@@ -98,18 +98,22 @@ pub(crate) fn set(nft: &mut Nft, hosts: &[IngressHost]) -> Result<(), KernelErro
             let existing = nft.elements(&[&HOSTS4, &HOSTS6])?;
             let mut existing: HashMap<_, Element> =
                 existing.into_iter().map(|element| ((element.set.name, element.key.clone()), element)).collect();
-            let mut new = Vec::new();
+            let mut replaced = Vec::new();
+            let mut missing = Vec::new();
             for wanted in hosts.iter().map(IngressHost::element) {
                 match existing.remove(&(wanted.set.name, wanted.key.clone())) {
                     Some(old) if old == wanted => {}
-                    old => new.push((old, wanted)),
+                    old => {
+                        replaced.extend(old);
+                        missing.push(wanted);
+                    }
                 }
             }
 
             // The ranges of a set must never overlap, so delete before adding.
             let mut steps: Vec<Step> = existing.into_values().map(Step::DeleteElement).collect();
-            steps.extend(new.iter().filter_map(|(old, _)| old.clone()).map(Step::DeleteElement));
-            steps.extend(new.into_iter().map(|(_, wanted)| Step::AddElement(wanted)));
+            steps.extend(replaced.into_iter().map(Step::DeleteElement));
+            steps.extend(missing.into_iter().map(Step::AddElement));
             // A transaction must fit into the socket's buffer. The next iteration plans the remaining steps again.
             is_complete = steps.len() <= MAX_STEPS;
             steps.truncate(MAX_STEPS);

@@ -138,6 +138,8 @@ fn plan_chains(
                 change.extend(old.into_iter().flat_map(|old| jumps.delete(old)));
                 change.push(Step::AddElement(jump));
             }
+            // Each port gets its own change, because a long range may not fit into one transaction. The chain's rules
+            // are part of the first port's change.
             if !change.is_empty() {
                 changes.push(std::mem::take(&mut change));
             }

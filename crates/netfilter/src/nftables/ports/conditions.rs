@@ -31,8 +31,8 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
         return Ok(());
     }
 
-    let chain = format!("inet cnm {}", chain_name(&owner.tag()));
-    let mut script = format!("add chain {chain}\nflush chain {chain}\n");
+    let chain = chain_name(&owner.tag());
+    let mut script = format!("add chain inet cnm {chain}\nflush chain inet cnm {chain}\n");
     // Delete the jumps of an earlier ADD, so that they are not duplicated.
     for handle in jump_handles(nft, &owner.tag())? {
         script.push_str(&format!("delete rule inet cnm {CONDITIONAL_CHAIN} handle {handle}\n"));
@@ -41,7 +41,7 @@ pub(crate) fn install(nft: &mut Nft, owner: &Owner, publications: &[&Publication
         script.push_str(&rules_script(owner, publication));
     }
 
-    let result = programs::find("nft", "nftables").and_then(|nft| programs::run(&nft, &["-f", "-"], &script));
+    let result = programs::find("nft", "nftables").and_then(|binary| programs::run(&binary, &["-f", "-"], &script));
     result.map(|_| ()).map_err(|error| KernelError {
         message: format!(
             "{}; conditionsV4 and conditionsV6 must be matches in the syntax of nft, with one word in each string",

@@ -16,7 +16,7 @@ use model::{Family, Hairpin, Owner, OwnerTag, Protocol, Publication, PublishedPo
 use crate::nftables::definition::hash_to_key;
 use crate::nftables::port_maps::{PUBLISHERS, maps};
 use crate::redirection::{HostPort, Redirection};
-use crate::wire::{Element, Key};
+use crate::wire::{DataType, Element, Key};
 
 /// Encodes a list index as the last field of a map key. A map stores a list as one element per index.
 fn encode_index(index: usize) -> [u8; 4] {
@@ -28,8 +28,8 @@ fn add_port(key: Key, protocol: Protocol, port: u16) -> Key {
     key.bytes(&[protocol.number()]).bytes(&port.to_be_bytes())
 }
 
-/// Returns the key in `published4` or `published6` for a host port. Several attachments may publish the same port, and
-/// `index` selects one of them.
+/// Returns an element of `published4` or `published6` that has only the key for a host port. Several attachments may
+/// publish the same port, and `index` selects one of them.
 pub(super) fn slot(port: HostPort, index: usize) -> Element {
     Element::new(
         &maps(port.family).published,
@@ -104,6 +104,7 @@ impl PortRange {
 
 /// Returns the attachment that an element of `publishers` belongs to.
 pub(super) fn publisher(element: &Element) -> Option<OwnerTag> {
+    // The key begins with the network's hash and the endpoint's hash, each in two 32-bit words.
     let word = |at: usize| Some(u32::from_ne_bytes(element.key.get(at * 4..at * 4 + 4)?.try_into().ok()?));
     let digits = |at| Some(format!("{:08x}{:08x}", word(at)?, word(at + 1)?));
     Some(OwnerTag { network: digits(0)?, endpoint: digits(2)? })
@@ -243,8 +244,8 @@ impl Entry {
         let length = if host_port.family.is_v6() { 16 } else { 4 };
         let (host, rest) = element.data.split_at_checked(length)?;
         let (target, rest) = rest.split_at_checked(length)?;
-        let (port, rest) = rest.split_at_checked(4)?;
-        let (device, flags) = rest.split_at_checked(16)?;
+        let (port, rest) = rest.split_at_checked(DataType::Port.length())?;
+        let (device, flags) = rest.split_at_checked(DataType::Ifname.length())?;
         let flags = netlink::read_u32(flags);
 
         Some(Self {
@@ -347,6 +348,7 @@ pub(super) fn elements(entries: &[Entry]) -> Vec<Element> {
         }
         if !entry.conditional {
             let same_address = active.iter().copied().filter(|other| !other.conditional && other.host == entry.host);
+            // Prefer the first entry with a default route, or else the first entry (`false` sorts before `true`).
             let preferred = same_address.min_by_key(|other| !other.has_default_route);
             if preferred == Some(entry) {
                 add(entry.dnat_element(Clients::All));

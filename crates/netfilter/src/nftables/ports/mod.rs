@@ -347,9 +347,9 @@ fn compare_entries(nft: &mut Nft, wanted: &Entries, registry: &Registry) -> Resu
         match actual {
             Some(actual) if actual == *wanted => {}
             Some(actual) => {
-                let data = set.show_data(&wanted.data);
-                let other = set.show_data(&actual.data);
-                differences.push(format!("element {wanted} of {set} is {other}, not {data}"));
+                let wanted_value = set.show_data(&wanted.data);
+                let actual_value = set.show_data(&actual.data);
+                differences.push(format!("element {wanted} of {set} is {actual_value}, not {wanted_value}"));
             }
             None => differences.push(format!("element {wanted} of {set} is missing")),
         }

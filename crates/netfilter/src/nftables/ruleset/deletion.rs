@@ -45,7 +45,8 @@ pub(crate) fn delete_endpoint(nft: &mut Nft, owner: &Owner, known: Option<&[Inte
     delete_elements(nft, &ENDPOINT_SETS, &is_endpoint_tag)
 }
 
-/// Plans to delete the accept rules of the given subnets in iptables.
+/// A callback that returns the steps which delete subnets' accept rules from iptables, and which mark the subnets for
+/// removal from their firewalld zone.
 pub(crate) type DeleteAccepts<'a> = &'a dyn Fn(&mut Nft, &[ForwardAccept]) -> Result<Vec<Step>, KernelError>;
 
 /// For GC: deletes the `macspoofchk` set elements of `network`'s endpoints, except for the endpoints in `valid`. Also
@@ -166,6 +167,7 @@ fn plan_deletion(
     mut chains: Vec<SharedChain>,
     delete_accepts: DeleteAccepts<'_>,
 ) -> Result<Vec<Step>, KernelError> {
+    // A transaction must fit into the socket's buffer. `delete_unused_chains` calls again for the remaining chains.
     chains.truncate(MAX_STEPS);
     // Derive from the chains which accept rules cnm has added to other programs' firewalls.
     let accepts = records::accepts(&chains);

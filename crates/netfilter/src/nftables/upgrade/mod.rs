@@ -230,7 +230,7 @@ impl Upgrade {
     /// Selects the sets to replace. Other programs' sets stay, and so do the sets of published ports, which may have
     /// thousands of elements.
     fn select_sets(&mut self, nft: &mut Nft, table: Table) -> Result<(), KernelError> {
-        for (name, stored) in nft.sets(table)? {
+        for (name, existing_type) in nft.sets(table)? {
             let current = BASES.iter().flat_map(|base| base.sets).find(|set| set.table == table && set.name == name);
             let renamed =
                 LAYOUT_1_SETS.iter().find(|(old_table, old_name, _)| (*old_table, *old_name) == (table, name.as_str()));
@@ -245,7 +245,7 @@ impl Upgrade {
                     self.new.add_base(base);
                 }
                 // Keep a set of published ports if its name and type are unchanged.
-                if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == stored {
+                if port_maps::BASE.sets.contains(&set) && set.name == name && set.stored_type() == existing_type {
                     continue;
                 }
                 // Do not copy a verdict map's elements. They jump to the per-bridge and per-subnet chains, and `plan`
@@ -254,6 +254,7 @@ impl Upgrade {
                     self.new.elements.append(&mut nft.elements_of(&name, set)?);
                 }
             } else if renamed.is_none() {
+                // Keep a set that the upgrade does not know, such as another program's set or an overlay's senders.
                 continue;
             }
             self.old_sets.push(name);
@@ -265,19 +266,19 @@ impl Upgrade {
     ///
     /// In the current layout, DEL removes an address from its zone when it deletes the address's empty `accept-…`
     /// chain. So each address gets such a chain.
-    fn convert_addresses(&mut self, addresses: Vec<Element>) {
-        for address in addresses {
-            let Some(tag) = OwnerTag::read(&address.comment) else { continue };
-            let Ok(subnet) = address.set.show_key(&address.key).parse::<IpAddr>() else { continue };
+    fn convert_addresses(&mut self, elements: Vec<Element>) {
+        for element in elements {
+            let Some(tag) = OwnerTag::read(&element.comment) else { continue };
+            let Ok(address) = element.set.show_key(&element.key).parse::<IpAddr>() else { continue };
 
             // Make the next ADD add the address to its firewalld zone again. ADD skips that step only if the set
             // `firewalld_subnets` lists the address with the handle of firewalld's table. No table has the handle 0.
-            self.new.elements.push(records::zone_member_element(0, &Member::Source(subnet.into())));
+            self.new.elements.push(records::zone_member_element(0, &Member::Source(address.into())));
             // Layout 1 does not record the address's interface, so the name is empty.
-            let chain = SharedChain::of_subnet(&records::ACCEPT, "", subnet.into());
+            let chain = SharedChain::of_subnet(&records::ACCEPT, "", address.into());
             self.new
                 .elements
-                .push(chain.owner_element(hash_to_key(&OwnerTag::short_hash(&tag.to_string())), address.comment));
+                .push(chain.owner_element(hash_to_key(&OwnerTag::short_hash(&tag.to_string())), element.comment));
             self.add_chain(chain);
         }
     }
