@@ -19,7 +19,7 @@ pub(crate) enum Listener {
     /// The daemon is running. Its process is `None` if it runs in another PID namespace.
     Running(Option<RunningProcess>),
     /// The daemon has exited without deleting its socket.
-    Killed,
+    Dead,
     /// The socket file does not exist, or cannot be accessed.
     Absent,
 }
@@ -33,7 +33,7 @@ impl Listener {
         match connection {
             // `peer` returns the daemon's PID. `&[]` accepts a process with any command line.
             Ok(stream) => Self::Running(peer(stream).and_then(|id| RunningProcess::open(id, &[]))),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Killed,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Self::Dead,
             Err(_) => Self::Absent,
         }
     }
@@ -73,10 +73,11 @@ pub(crate) fn on_demand_daemons() -> [OnDemandDaemon; 2] {
 /// The result of [`OnDemandDaemon::ping_and_kill_if_hung`], which pings a daemon through its Unix socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DaemonHealth {
-    /// The daemon answers, or is not needed.
+    /// There is nothing to restart: the daemon answers, is not needed or has no socket, or it hangs but cnm cannot or
+    /// must not kill it.
     Fine,
     /// The daemon has exited without deleting its socket.
-    Killed,
+    Dead,
     /// The daemon did not answer, so cnm has killed it. A plugin starts a new daemon during its next CHECK or
     /// REPAIR.
     Hung,
@@ -91,7 +92,7 @@ impl OnDemandDaemon {
         let connection = UnixStream::connect(&self.socket);
         let (process, stream) = match (Listener::from_connection(&connection), &connection) {
             (Listener::Running(process), Ok(stream)) => (process, stream),
-            (Listener::Killed, _) => return DaemonHealth::Killed,
+            (Listener::Dead, _) => return DaemonHealth::Dead,
             _ => return DaemonHealth::Fine,
         };
 

@@ -113,8 +113,10 @@ pub fn check_against_cluster(runtime: &Runtime, network: &NetworkConfig) -> Resu
     Ok(())
 }
 
-/// If the network comes from `network create` with cnm 0.3.0 or later, fills in the default for each missing
-/// `hostPrefix` (the prefix length of one host's part of a subnet).
+/// Fills in each missing `hostPrefix` (the prefix length of one host's address range), so that an omitted value
+/// compares equal to the default.
+///
+/// Changes only an overlay that `network create` has created with cnm 0.3.0 or later.
 fn with_default_host_prefixes(mut network: OverlayDefinition) -> OverlayDefinition {
     if !network.is_from_command() {
         return network;

@@ -38,7 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// If another host has been silent for less than this time, `cnm cluster leave` assumes that the host has received the
 /// leave message.
 ///
-/// The limit is below the 1.5 seconds for which the agent gossips the message, so the hosts were in contact meanwhile.
+/// The agent gossips that message for 1.5 seconds. A shorter silence shows that the other host was reachable during
+/// that time.
 const MAX_SILENCE_SECONDS: f64 = 1.3;
 /// The maximum number of host addresses in a token.
 const MAX_TOKEN_SEEDS: usize = 3;
@@ -291,7 +292,7 @@ fn check_no_containers(runtime: &Runtime) -> Result<(), Error> {
     for name in names {
         if !lifecycle::connected_endpoints(&mut host, Some(&name))?.is_empty() {
             return Err(Error::config(format!("this host still uses its host subnets in {name}"))
-                .with_details("first stop the containers of this network"));
+                .with_details("containers on this host are still connected to that overlay; stop them first"));
         }
     }
     Ok(())

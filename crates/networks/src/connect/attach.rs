@@ -44,8 +44,8 @@ impl<'a> Connector<'a> {
         let interfaces: Vec<&Link> = links.iter().filter(|link| link.up && link.name != "lo").collect();
 
         // For speed, first read only the attachments that are cached under this container id. If the sandbox has an
-        // interface that they do not explain, read the whole cache: `cnm connect` may have added the interface under
-        // another container id.
+        // interface that belongs to none of them, read the whole cache: `cnm connect` may have added the interface
+        // under another container id.
         let mut attachments = Vec::new();
         if !interfaces.is_empty() {
             attachments = runtime.cache.read_container(&attachment.container_id)?.attachments;

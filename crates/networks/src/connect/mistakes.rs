@@ -22,29 +22,28 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
     let is_sandbox_known =
         is_known_sandbox(runtime, sandbox) || selector.id.as_deref().is_some_and(|id| is_known_sandbox(runtime, id));
 
-    if let Err(no_network_error) = store::network(runtime, network)
+    if let Err(lookup_error) = store::network(runtime, network)
         && !runtime.cache.has_attachment_to(network)
     {
-        let no_network_error = Error::new(error.code, no_network_error.msg).with_details(no_network_error.details);
-        // If the network's file exists but is invalid, the arguments are right, and `no_network_error` explains the
-        // fault.
+        let lookup_error = Error::new(error.code, lookup_error.msg).with_details(lookup_error.details);
+        // If the network's file exists but is invalid, the arguments are right, and `lookup_error` explains the fault.
         if store::invalid_file_advice(runtime, network).is_some() {
-            return no_network_error;
+            return lookup_error;
         }
         // The user has probably swapped network and container if the second argument names a network. If it names both
         // a network and a container, assume a swap only if the first argument names a container.
         let is_container_first = is_known_sandbox(runtime, network) || engine_command(network).is_some();
         let is_container_second = is_sandbox_known || engine_command(sandbox).is_some();
         if store::network(runtime, sandbox).is_ok() && (is_container_first || !is_container_second) {
-            return no_network_error.with_details(format!(
+            return lookup_error.with_details(format!(
                 "the arguments seem to be swapped; the network comes first: `cnm {command} {sandbox} {network}`"
             ));
         }
         // If the container belongs to Docker or podman, suggest that engine's command. The user may mean one of the
         // engine's own networks, which cnm does not know.
         if !is_sandbox_known && let Some(engine) = engine_command(sandbox) {
-            let details = format!("{}. {}", no_network_error.details, engine_advice(engine, selector, command));
-            return no_network_error.with_details(details);
+            let details = format!("{}. {}", lookup_error.details, engine_advice(engine, selector, command));
+            return lookup_error.with_details(details);
         }
         return error;
     }

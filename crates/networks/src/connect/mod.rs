@@ -238,11 +238,13 @@ fn add_settings(
     Ok(())
 }
 
-/// Handles an `earlier` attachment with the same interface name:
+/// Handles an `earlier` attachment that has the interface name which `cnm connect` is about to use:
 ///
 /// - If the interface is still connected, fails before ADD. The plugins would refuse the existing interface, too, but
 ///   some would then delete it when the failed ADD is undone.
 /// - Otherwise the attachment is stale, as after a reboot. It is disconnected if it belongs to the same network.
+///
+/// The error suggests a free interface name that begins with `prefix`, like `eth`.
 fn remove_earlier_attachment(
     runtime: &Runtime,
     connector: &mut Connector<'_>,

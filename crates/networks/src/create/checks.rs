@@ -31,7 +31,8 @@ pub fn check_name_length(name: &str) -> Result<(), Error> {
         .with_details(format!("use at most {MAX_NAME_LENGTH}, because it becomes a part of file names")))
 }
 
-/// If the new network has neither a VLAN nor `mode=unmanaged`, checks that no existing network uses the same bridge.
+/// Checks that no existing network uses the new network's bridge. A new network with a VLAN or with `mode=unmanaged`
+/// may share a bridge.
 pub fn check_bridge(new: &NetworkConfig, networks: &[NetworkConfig]) -> Result<(), Error> {
     let conf = new.driver_conf();
     let Some(name) = conf.bridge() else { return Ok(()) };
@@ -128,23 +129,24 @@ pub fn complete_subnets(
         used.push(UsedSubnet { subnet: *subnet, user: format!("subnet {subnet} of this command") });
     }
 
-    let with_subnet = Families::of_subnets(&subnets);
+    let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
+    let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
     // The defaults for `--ipv4` and `--ipv6`:
     // - IPv4 is off if the user gave an IPv6 subnet without `--ipv6`, and on otherwise.
     // - IPv6 is on if the user gave an IPv6 subnet.
-    let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || with_subnet.v6.is_none());
-    let wants_v6 = families.v6.unwrap_or(with_subnet.v6.is_some());
+    let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
+    let wants_v6 = families.v6.unwrap_or(has_v6_subnet);
     if !wants_v4 && !wants_v6 {
         let error = Error::config("the network would have neither IPv4 nor IPv6 addresses")
             .with_details("leave out --ipv4=false and com.docker.network.enable_ipv4=false, or add --ipv6");
         return Err(NetworkError::of_options(&[ENABLE_IPV4, ENABLE_IPV6], error));
     }
 
-    if wants_v4 && with_subnet.v4.is_none() {
+    if wants_v4 && !has_v4_subnet {
         let subnet = free_ipv4_subnet(runtime, name, driver, &used)?;
         subnets.insert(0, subnet.into());
     }
-    if wants_v6 && with_subnet.v6.is_none() {
+    if wants_v6 && !has_v6_subnet {
         let subnet = CreateSettings::read()?.pools().next_free(Family::V6, &used).unwrap_or_else(|| derived_ula(name));
         check_free(&subnet, &used)?;
         subnets.push(subnet.into());

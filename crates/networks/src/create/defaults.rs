@@ -113,8 +113,8 @@ impl Defaults {
 
     /// Reads a new network's default options from `/etc/cni/cnm.toml`.
     ///
-    /// If the cluster already has an overlay of this name, or this host has a network of this name, a new overlay gets
-    /// only these defaults:
+    /// An overlay that exists already must keep its settings. So if an overlay's name is in use, in the cluster or on
+    /// this host, only these defaults apply:
     /// - options that may differ between hosts, such as `underlay`;
     /// - `encrypted`, so that a host whose file demands encryption fails to join an unencrypted overlay.
     ///

@@ -74,8 +74,8 @@ impl Pool {
         while self.base.contains(&candidate) {
             let Some(other) = find_overlap(used, &candidate) else { return Some(candidate) };
             // If the used subnet contains the candidate, skip the whole used subnet in one step.
-            let end = if other.subnet.contains(&candidate) { other.subnet } else { candidate };
-            candidate = IpNet::new_assert(address_after(end)?, self.size);
+            let skipped_subnet = if other.subnet.contains(&candidate) { other.subnet } else { candidate };
+            candidate = IpNet::new_assert(address_after(skipped_subnet)?, self.size);
         }
         None
     }

@@ -44,8 +44,9 @@ pub(super) fn enable_ipv4_on_links(network: &NetworkConfig) -> Result<(), Error>
         return Ok(());
     }
 
-    // Do nothing if forwarding is enabled host-wide, or if an earlier call has enabled it on each link. An
-    // administrator may have disabled it for individual links since then, and that choice must stay.
+    // Do nothing if forwarding is enabled host-wide (`all`), or if an earlier call has enabled it on each link. Such a
+    // call sets `default` first and `lo` last. An administrator may have disabled forwarding for individual links since
+    // then, and that choice must stay.
     let host = &mut Linux::open(None)?;
     if is_forwarding(host, "all")? || (is_forwarding(host, "default")? && is_forwarding(host, "lo")?) {
         return Ok(());

@@ -87,9 +87,10 @@ pub fn join(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error> {
         return Ok(());
     }
 
+    // IPv6 forwarding can be enabled only host-wide, so an overlay with IPv6 must wait while Docker is starting.
+    forwarding::check_docker_has_started(network)?;
     // Docker may not have started yet, so enable IPv4 forwarding for each link instead of with `net.ipv4.ip_forward`.
     // If Docker finds that sysctl on when it starts, it does not set the policy of `FORWARD` to DROP.
-    forwarding::check_docker_has_started(network)?;
     connect_empty_sandbox(runtime, &forwarding::without_ip_forward(runtime, network)?)?;
     forwarding::enable_ipv4_on_links(network)
 }
@@ -101,8 +102,8 @@ fn connect_empty_sandbox(runtime: &Runtime, network: &NetworkConfig) -> Result<(
     named_netns::create(&name).map_err(|error| sandbox_error("create", &error))?;
     let joined = attach(runtime, network, &attachment, IfnameState::Free).and_then(|result| {
         let attachment = Attachment { result: Some(result), ..attachment };
-        // Run a repair to restore cnm's accept rules in other programs' firewalls, such as ufw. If cnm's own nftables
-        // table was complete, the ADD above has not checked those firewalls.
+        // Run a repair to restore cnm's accept rules in other programs' firewalls, such as ufw. ADD is not enough: it
+        // skips those firewalls if no rule is missing from cnm's own nftables table.
         let errors = repair(runtime, &Locator::default(), &attachment, RepairMode::HostOnly)
             .map_or_else(|error| vec![error], |report| report.errors);
         detach(runtime, &attachment).and(if errors.is_empty() { Ok(()) } else { Err(join_errors(&errors)) })

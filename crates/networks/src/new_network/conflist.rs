@@ -103,8 +103,8 @@ impl NewNetwork {
         plugins.push(json!({"type": "tuning"}));
         if self.dns {
             let mut dnsname = dns_plugin();
-            // If the network may lack a default route, tell `dnsname` whether the network is internal. Otherwise
-            // `dnsname` could mistake it for an internal network, and forward no queries upstream.
+            // `dnsname` forwards no queries upstream for an internal network. Without the key `internal`, it could take
+            // a missing default route as a sign of such a network. So set the key if that route may be missing.
             if self.internal || self.dhcp || !options.default_route {
                 dnsname["internal"] = json!(self.internal);
             }
@@ -116,14 +116,15 @@ impl NewNetwork {
     /// Checks that the option `ingress` (the routing mesh) is not combined with `--internal` or `icc=false`. Either
     /// would block the connections that the mesh forwards to containers.
     fn check_ingress(&self, options: &ParsedOptions) -> Result<(), NetworkError> {
-        let (what, advice) = if self.internal {
+        let (setting, reason) = if self.internal {
             ("--internal", "other machines cannot reach an internal network")
         } else if options.keys.get("icc") == Some(&json!(false)) {
             ("icc=false", "icc=false would block the connections that `ingress` forwards between hosts")
         } else {
             return Ok(());
         };
-        let error = Error::config(format!("option ingress cannot be used together with {what}")).with_details(advice);
+        let error =
+            Error::config(format!("option ingress cannot be used together with {setting}")).with_details(reason);
         Err(NetworkError::of_options(&["ingress", "icc"], error))
     }
 

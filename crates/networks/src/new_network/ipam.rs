@@ -131,8 +131,9 @@ pub(crate) fn dhcp_config(options: &ParsedOptions) -> Result<Value, NetworkError
                 .with_details("to prefer another network's default route, set a high metric: -o metric=1000");
         return Err(NetworkError::of_options(&["no_default_route"], error));
     }
-    let name = |argument: &str| json!({"option": "host-name", "fromArg": argument});
-    let mut ipam = json!({"type": "dhcp", "provide": [name("K8S_POD_NAME"), name("NERDCTL_CNI_DHCP_HOSTNAME")]});
+    let host_name_from = |argument: &str| json!({"option": "host-name", "fromArg": argument});
+    let dhcp_options = [host_name_from("K8S_POD_NAME"), host_name_from("NERDCTL_CNI_DHCP_HOSTNAME")];
+    let mut ipam = json!({"type": "dhcp", "provide": dhcp_options});
     if let Some(metric) = options.metric {
         ipam["priority"] = json!(metric);
     }
@@ -234,7 +235,9 @@ impl NewSubnet {
     fn overlay_gateway(&self, address: IpAddr, host_prefix: Option<u8>) -> Option<IpAddr> {
         match self.range {
             Some((first, _)) if first != self.subnet.network() => Some(first),
+            // The range begins with the subnet's network address, which cannot be a gateway.
             Some((_, last)) if last != self.subnet.broadcast() => first_address(self.subnet),
+            // A range that covers the whole subnet counts as no range.
             _ => {
                 let prefix = self.host_prefix(host_prefix).unwrap_or_else(|| default_host_prefix(self.subnet));
                 first_address(IpNet::new(address, prefix).ok()?)

@@ -62,5 +62,6 @@ fn mtu_of_ports(host: &mut Linux, bridge: String) -> Option<u32> {
 fn mtu_of_uplink(host: &mut Linux) -> Option<u32> {
     let route = INTERNET_ADDRESSES.iter().find_map(|address| host.route_to(Netns::Host, *address).ok().flatten())?;
     let link = host.link(Netns::Host, &LinkName::Index(route.link)).ok()??;
+    // The value 0 means that the route has no MTU of its own.
     Some(if route.mtu == 0 { link.mtu } else { route.mtu })
 }

@@ -153,7 +153,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
 
     // The configuration file is deleted, but the links may still exist. If this process is killed here, `cnm prune`
     // deletes the links, and another `cnm network rm` releases this host's address ranges in an overlay.
-    let report = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?;
+    let still_connected = Pruner::new(runtime, &options, name)?.prune_without_configuration(name)?.kept;
     // Release this host's address ranges, and report the removal to the other hosts.
     if definitions::is_agent_overlay(network) {
         definitions::forget(runtime, name);
@@ -162,7 +162,7 @@ pub fn remove_network(runtime: &Runtime, network: &NetworkConfig, if_in_use: IfI
         let current_networks = store::read_networks(runtime)?.networks;
         current_networks.iter().filter(|other| other.name == *name).for_each(definitions::define);
     }
-    if let Some(attachment) = report.kept.first() {
+    if let Some(attachment) = still_connected.first() {
         let container = container::describe(attachment);
         return Err(Error::config(format!(
             "{container} was connected to network {name} while the network was being removed"
@@ -202,14 +202,14 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     refuse_running(name, &attachments)?;
 
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
-    let description = match connected.first() {
+    let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
         None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("it has the link {veth}")),
     };
-    if let Some(description) = description {
+    if let Some(container_hint) = container_hint {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");
         return Err(Error::config(msg)
-            .with_details(format!("{description}; stop the container, or use `cnm network rm --force {name}`")));
+            .with_details(format!("{container_hint}; stop the container, or use `cnm network rm --force {name}`")));
     }
     Ok(())
 }

@@ -91,7 +91,7 @@ impl Report {
         if errors.is_empty() { Ok(self) } else { Err(join_errors(errors).context(format!("network {}", self.network))) }
     }
 
-    /// Whether the network has no attachments and no unused links.
+    /// Whether pruning has found nothing in the network: neither an attachment nor an unused link.
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.kept.is_empty() && self.links.is_empty()
     }
@@ -181,7 +181,8 @@ impl<'a> Pruner<'a> {
     /// Calls the GC of a network's plugins. Adds the called and skipped plugins to the report, and returns the errors.
     fn call_gc(&self, network: &NetworkConfig, valid_attachments: &[Value], report: &mut Report) -> Vec<Error> {
         let mut errors = Vec::new();
-        // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
+        // `CNI_PATH` may have both cnm's and another project's plugin of one name. Prefer cnm's if the network needs
+        // it.
         let runtime = &self.runtime.for_network(network);
         let mut notes = Vec::new();
         for plugin in &network.plugins {

@@ -244,7 +244,7 @@ impl Successors<'_> {
                 }
                 PluginKind::Portmap if port_rules == PortRules::InCnmTables => {
                     convert_ports(self.runtime, firewall, network, plugin, &binary, attachment)
-                        .map_err(|error| format!("its published ports stay redirected after it has stopped: {error}"))
+                        .map_err(|error| format!("its published ports will stay redirected when it stops: {error}"))
                 }
                 // CHECK of the reference plugin `firewall` fails unless it finds its own rules, and Nomad then stops
                 // the container.
@@ -303,21 +303,25 @@ fn find_successor(path: &str, removed_directory: Option<&Path>, name: &str) -> S
     let is_packaged = removed_directory.is_some_and(|removed_directory| removed_directory.join(name).exists());
     for directory in path.split(':').map(Path::new) {
         let binary = directory.join(name);
-        match is_own_binary(&binary) {
-            Ok(false) if is_packaged && Some(directory) != removed_directory => {}
-            Ok(false) => return Successor::Foreign(binary),
-            Ok(true) if Some(directory) == removed_directory => {
-                // If cnm's package has replaced another package's plugin, dpkg-divert has renamed that plugin to
-                // `NAME.distrib`. It gets its name back when cnm's package is removed.
-                let diverted = directory.join(format!("{name}.distrib"));
-                if fs::exists(&diverted).unwrap_or_default() {
-                    return Successor::Foreign(diverted);
-                }
-                return Successor::Removed;
+        let Ok(is_cnm_binary) = is_own_binary(&binary) else { continue };
+        let is_package_directory = Some(directory) == removed_directory;
+        if !is_cnm_binary {
+            if is_packaged && !is_package_directory {
+                continue;
             }
-            Ok(true) => return Successor::StillCnm,
-            Err(_) => {}
+            return Successor::Foreign(binary);
         }
+        if !is_package_directory {
+            return Successor::StillCnm;
+        }
+
+        // If cnm's package has replaced another package's plugin, dpkg-divert has renamed that plugin to
+        // `NAME.distrib`. It gets its name back when cnm's package is removed.
+        let diverted = directory.join(format!("{name}.distrib"));
+        if fs::exists(&diverted).unwrap_or_default() {
+            return Successor::Foreign(diverted);
+        }
+        return Successor::Removed;
     }
     Successor::Unknown
 }

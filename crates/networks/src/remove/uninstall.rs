@@ -116,12 +116,12 @@ fn works_without_cnm(runtime: &Runtime, networks: &[NetworkConfig], attachment: 
         let ipam = network.ipam().and_then(|ipam| ipam.name());
         network.plugins.iter().map(|plugin| plugin.name.as_str()).chain(ipam).any(|name| runtime.is_own_plugin(name))
     };
-    let ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());
+    let has_ports = HostFirewall::new(linux::is_own_address).has_ports_in_nftables(&attachment.owner());
 
     attachment.result.is_some()
         && !networks.iter().any(|network| network.name == attachment.network && is_cnm_network(network))
         && network_of(runtime, attachment).is_ok_and(|network| !has_own_plugin(network))
-        && ports.is_ok_and(|has_ports| !has_ports)
+        && matches!(has_ports, Ok(false))
 }
 
 /// Returns what [`clear_host`] would remove, without changing anything.
@@ -207,7 +207,8 @@ fn remove_networks(runtime: &Runtime) -> Result<Vec<String>, Error> {
 fn delete_tunnels(host: &mut dyn Kernel) -> Result<(), Error> {
     let host_rules = host.rules()?;
     // Work out which routing rules `overlay-agent` has created. They depend on the subnet inside the WireGuard tunnels,
-    // so first read that subnet from the rules whose input interface is the WireGuard device.
+    // so first read that subnet from the rules whose input interface is the WireGuard device. Skip the rules for all
+    // destinations (prefix length 0).
     let subnets = host_rules.iter().filter(|rule| rule.iif == ENCRYPTED_UNDERLAY).map(|rule| rule.dst);
     let tunnel_rules: Vec<RoutingRule> = subnets
         .filter(|subnet| subnet.prefix_len() > 0)

@@ -114,12 +114,16 @@ pub(crate) fn repair_attachments(
 
 impl From<RepairReport> for Outcome {
     fn from(report: RepairReport) -> Self {
-        match report.not_checked {
-            _ if report.is_disconnected => Self::Disconnected,
-            _ if !report.errors.is_empty() => Self::Failed(report.errors),
-            _ if !report.differences.is_empty() => Self::Repaired(report.differences),
-            Some(reason) => Self::NotChecked(reason),
-            None => Self::Intact,
+        if report.is_disconnected {
+            Self::Disconnected
+        } else if !report.errors.is_empty() {
+            Self::Failed(report.errors)
+        } else if !report.differences.is_empty() {
+            Self::Repaired(report.differences)
+        } else if let Some(reason) = report.not_checked {
+            Self::NotChecked(reason)
+        } else {
+            Self::Intact
         }
     }
 }

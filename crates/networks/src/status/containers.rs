@@ -22,7 +22,7 @@ pub(super) fn examine(findings: &mut Findings, runtime: &Runtime, network: &str,
     let locator = Locator::default();
     let mut running = Vec::new();
     let mut unchecked_by_reason: BTreeMap<String, usize> = BTreeMap::new();
-    // Skip attachments without a cached result: their ADD has not finished.
+    // Skip attachments without a saved result: their ADD has not finished.
     for attachment in
         attachments.iter().filter(|attachment| attachment.network == network && attachment.result.is_some())
     {
@@ -108,13 +108,13 @@ pub(super) fn examine_port_conflicts(
         {
             let first = held_port.holder;
             let second = other_port.holder;
-            let concerned =
+            let holder_in_examined_network =
                 [second, first].into_iter().find(|holder| only_network.is_none_or(|name| holder.network == name));
             // The loop visits each pair in both orders. Comparing the ids selects one order, and skips a container that
             // is paired with itself.
             if first.container_id < second.container_id
                 && held_port.collides_at(other_port.port.host)
-                && let Some(Attachment { network, .. }) = concerned
+                && let Some(Attachment { network, .. }) = holder_in_examined_network
                 && reported.insert((&first.container_id, &second.container_id))
             {
                 let msg = format!(
@@ -150,7 +150,7 @@ fn examine_ports_of_exited_containers(
             continue;
         }
         // Of the containers that publish the same port, the first gets the connections, and later ones wait.
-        // `saved_at`, the time of a container's cached result, shows which came first.
+        // `saved_at`, the time of a container's saved result, shows which came first.
         let is_waiting = |held_port: &&HeldPort<'_>| {
             (held_port.port.port, held_port.port.protocol) == (port, protocol)
                 && held_port.collides_at(exited.port.host)
@@ -172,7 +172,7 @@ fn examine_ports_of_exited_containers(
     Ok(())
 }
 
-/// Lists as "not examined" the containers that cnm's plugins have connected, but that have no cached result.
+/// Lists as "not examined" the containers that cnm's plugins have connected, but that have no saved result.
 /// `only_network` limits the list to one network.
 pub(super) fn record_unsaved_as_not_examined(
     findings: &mut Findings,

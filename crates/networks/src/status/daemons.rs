@@ -26,11 +26,11 @@ pub struct Daemon {
 pub(super) fn examine(findings: &mut Findings, networks: &[NetworkConfig]) -> Vec<Daemon> {
     let mut daemons = Vec::new();
     for OnDemandDaemon { name, socket, .. } in on_demand_daemons() {
-        // Plugins start these daemons on demand, so a missing socket is normal. `Killed` means that the socket exists,
+        // Plugins start these daemons on demand, so a missing socket is normal. `Dead` means that the socket exists,
         // but nothing listens on it.
         let state = match Listener::at(&socket) {
             Listener::Running(_) => "running",
-            Listener::Killed => "stopped",
+            Listener::Dead => "stopped",
             Listener::Absent => "not needed",
         };
         daemons.push(Daemon { name, state });

@@ -23,7 +23,7 @@ use super::findings::{Findings, network_problem};
 /// in `CNI_PATH`.
 pub(super) fn examine_plugins(findings: &mut Findings, runtime: &Runtime, network: &NetworkConfig) {
     // Skip the networks whose plugins may not come from this process's `CNI_PATH`:
-    // - A network that is known only from a cached result: its runtime may use another plugin directory.
+    // - A network that is known only from a saved result: its runtime may use another plugin directory.
     // - A network of podman or Docker: cnm itself chooses and calls the plugins for these engines.
     if network.is_from_cached_result || matches!(network.metadata.origin, Origin::Podman | Origin::Docker) {
         return;

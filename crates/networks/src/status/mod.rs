@@ -66,7 +66,7 @@ pub struct NetworkStatus {
 /// The state of this host.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Report {
-    /// All daemons.
+    /// The state of each of cnm's daemons on this host.
     pub daemons: Vec<Daemon>,
     /// The host's networks. A built-in network is listed only if it has containers.
     pub networks: Vec<NetworkStatus>,
@@ -89,15 +89,15 @@ pub struct Report {
 
 /// Checks the daemons, all networks, the firewall and the other hosts of the cluster. Needs root.
 pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
-    let content = store::read_networks(runtime)?;
-    let mut networks = content.networks;
+    let stored = store::read_networks(runtime)?;
+    let mut networks = stored.networks;
     let attachments = runtime.attachments()?;
     // Add the networks that are known only from their containers' saved CNI results.
     store::results::add_networks(runtime, &mut networks, &attachments);
     networks.retain(|network| !network.is_built_in() || attached_to(&attachments, &network.name).next().is_some());
 
     let mut report = Report::default();
-    for (file, reason) in content.invalid_files {
+    for (file, reason) in stored.invalid_files {
         let severity = invalid_file_severity(runtime, &file, &networks);
         let msg = format!("{} cannot be used: {reason}", file.display());
         report.findings.add(Problem::new(severity, msg, "correct or delete it"));

@@ -53,7 +53,7 @@ struct HostRouting<'a> {
 impl HostRouting<'_> {
     /// Returns the first routing fault that affects a container, or `None` if its packets are routed correctly.
     ///
-    /// The fault's message is printed after "CONTAINER may be cut off:", so "its packets" are the container's.
+    /// The fault's message is printed after "CONTAINER may be cut off:".
     fn examine(&mut self, attachment: &Attachment) -> Result<Option<Error>, Error> {
         for routed in routed_addresses(self.host, attachment) {
             // Check the route from the host itself to the container, unless the gateway's link is in a VRF (has a

@@ -179,9 +179,8 @@ pub fn read_all() -> Vec<(PathBuf, Result<DockerNetwork, Error>)> {
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
     files.sort();
-    // Another process may delete a file after it was listed.
-    let read = |file: PathBuf| read(&file).transpose().map(|network| (file, network));
-    files.into_iter().filter_map(read).collect()
+    // Skip a file that another process has deleted since it was listed.
+    files.into_iter().filter_map(|file| read(&file).transpose().map(|network| (file, network))).collect()
 }
 
 /// Appends the saved Docker networks to `directory.networks`. Skips a network until cnm has fetched its name from

@@ -25,9 +25,9 @@ const LIST_ADVICE: &str = "`cnm network ls` lists all";
 
 /// Returns all networks, and warns of each file that cannot be used.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {
-    let content = read_networks(runtime)?;
-    runtime.warn_of_invalid_files(&content.invalid_files);
-    Ok(content.networks)
+    let stored = read_networks(runtime)?;
+    runtime.warn_of_invalid_files(&stored.invalid_files);
+    Ok(stored.networks)
 }
 
 /// Reads the networks in `NETCONFPATH`, and the networks that podman 5 and Docker created with cnm's drivers. Reports
@@ -39,17 +39,17 @@ pub fn read_networks(runtime: &Runtime) -> Result<Directory, Error> {
 /// Like [`read_networks`], but also returns the podman and Docker networks that are hidden by another network of the
 /// same name.
 pub(crate) fn read_with_hidden(runtime: &Runtime) -> Result<(Directory, Vec<NetworkConfig>), Error> {
-    let mut content = read_directory(&runtime.config_dir)?;
-    let cni_network_count = content.networks.len();
-    podman::add_networks(&mut content, &runtime.config_dir);
-    docker::add_networks(&mut content, &runtime.config_dir);
+    let mut stored = read_directory(&runtime.config_dir)?;
+    let cni_network_count = stored.networks.len();
+    podman::add_networks(&mut stored, &runtime.config_dir);
+    docker::add_networks(&mut stored, &runtime.config_dir);
 
     let mut hidden = Vec::new();
-    for network in content.networks.split_off(cni_network_count) {
-        let is_hidden = content.networks.iter().any(|other| other.name == network.name);
-        if is_hidden { hidden.push(network) } else { content.networks.push(network) }
+    for network in stored.networks.split_off(cni_network_count) {
+        let is_hidden = stored.networks.iter().any(|other| other.name == network.name);
+        if is_hidden { hidden.push(network) } else { stored.networks.push(network) }
     }
-    Ok((content, hidden))
+    Ok((stored, hidden))
 }
 
 /// Returns the network with this name or id. Unlike [`network_or_suggest_create`], also finds a network that has no
@@ -129,8 +129,9 @@ pub(crate) fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<S
 /// Returns the names that the network in an invalid file may have: the values of its `name` keys. If there is no such
 /// key, returns the file's stem with and without a prefix like `10-`.
 fn guess_network_names(file: &Path) -> Vec<String> {
-    let content: String = fs::read_to_string(file).unwrap_or_default().split_whitespace().collect();
-    let values = content.split(r#""name":""#).skip(1).filter_map(|rest| rest.split_once('"'));
+    // The file may not be valid JSON, so search its text, with all whitespace removed.
+    let text: String = fs::read_to_string(file).unwrap_or_default().split_whitespace().collect();
+    let values = text.split(r#""name":""#).skip(1).filter_map(|rest| rest.split_once('"'));
     let mut names: Vec<String> = values.map(|(name, _)| name.to_owned()).collect();
     if names.is_empty() {
         let stem = file.file_stem().unwrap_or_default().to_string_lossy();

@@ -15,13 +15,13 @@ use libcni::runtime::Runtime;
 pub fn add_networks(runtime: &Runtime, networks: &mut Vec<NetworkConfig>, attachments: &[Attachment]) {
     let locator = Locator::default();
     for attachment in attachments.iter().filter(|attachment| !attachment.is_loopback()) {
-        let listed = networks.iter().position(|network| network.name == attachment.network);
-        if listed.is_some_and(|index| !networks[index].is_built_in()) {
+        let same_name = networks.iter().find(|network| network.name == attachment.network);
+        if same_name.is_some_and(|network| !network.is_built_in()) {
             continue;
         }
         let Ok(saved) = NetworkConfig::from_saved(&attachment.config, &runtime.config_dir) else { continue };
-        let uses_listed = listed.is_some_and(|index| has_same_bridge(&networks[index], &saved));
-        if uses_listed || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
+        let uses_built_in = same_name.is_some_and(|built_in| has_same_bridge(built_in, &saved));
+        if uses_built_in || saved.name != attachment.network || locator.netns_state(attachment) == NetnsState::Deleted {
             continue;
         }
 

@@ -77,7 +77,8 @@ pub fn of_host() -> Result<Vec<UsedSubnet>, Error> {
     let mut host = Linux::open(None)?;
     let addresses = host.all_addresses(Netns::Host)?;
     let mut used = Vec::new();
-    // List all links (master index 0), but skip the ports of a bridge, which have neither addresses nor routes.
+    // The argument 0 lists all links. Skip those that have a master: a bridge's ports have neither addresses nor
+    // routes, and a VRF's links use another routing table.
     for link in host.links(Netns::Host, 0)?.into_iter().filter(|link| link.master == 0) {
         for (_, address) in addresses.iter().filter(|(index, _)| *index == link.index) {
             used.push(UsedSubnet { subnet: address.trunc(), user: format!("address {address} of {}", link.name) });

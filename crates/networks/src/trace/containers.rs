@@ -95,6 +95,7 @@ impl Containers {
     }
 
     /// Finds a container, pod or sandbox by its name, id or path. A container in the host's network counts as the host.
+    /// The returned `Source` has no address (`None`), because the user has named none.
     pub(super) fn find(&mut self, argument: &str) -> Result<Option<Source>, Error> {
         let Some(netns) = self.find_netns(argument)? else { return Ok(None) };
         if inode(&netns) == inode("/proc/self/ns/net") {
@@ -122,6 +123,7 @@ impl Containers {
 
         let mut attachments = self.attachments.clone();
         let mut name = argument;
+        // A pod may be given as `NAMESPACE/NAME`, with its Kubernetes namespace.
         if let Some((namespace, pod)) = argument.split_once('/') {
             attachments.retain(|attachment| attachment.args.contains(&("K8S_POD_NAMESPACE".into(), namespace.into())));
             name = pod;
@@ -153,7 +155,7 @@ fn read_container(name: &str, netns: String) -> Result<Container, Error> {
     Ok(Container { addresses: Namespace::of(&container)?.global_addresses(), ..container })
 }
 
-/// Returns the `/proc` directories of the processes with this name that share the network and the user namespace of
+/// Returns the `/proc` directories of root's processes with this name that share the network and the user namespace of
 /// this process. That leaves out rootless engines, and engines inside of containers.
 pub fn processes_named(name: &str) -> Vec<String> {
     let entries = file_names(Path::new("/proc")).unwrap_or_default();

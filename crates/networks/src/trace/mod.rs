@@ -59,8 +59,8 @@ pub fn trace(
         options,
     };
     let source = resolver.find_source()?;
-    let (addresses, name_step) = match resolver.find_server(&source)? {
-        Server::At(addresses, name_step) => (addresses, name_step),
+    let (addresses, resolution_text) = match resolver.find_server(&source)? {
+        Server::At(addresses, resolution_text) => (addresses, resolution_text),
         Server::Unresolved(cause) => return Ok((Report { cause: Some(cause), ..Report::default() }, None)),
     };
 
@@ -73,7 +73,7 @@ pub fn trace(
         containers: &resolver.containers.all,
     };
     let mut report = packet_trace::trace(&resolver.host, &request)?;
-    if let Some(text) = name_step {
+    if let Some(text) = resolution_text {
         report.steps.insert(0, Step { kind: StepKind::Name, text });
     }
     let continuation = continuation::find(&resolver.host, &request, &report);
@@ -82,7 +82,7 @@ pub fn trace(
 
 /// What the argument `TO` stands for.
 enum Server {
-    /// The server's addresses, and a sentence that says how its name was resolved. `None` if DNS was not tried.
+    /// The server's addresses and, if DNS was tried, a sentence that says how its name was resolved.
     At(Vec<IpAddr>, Option<String>),
     Unresolved(Cause),
 }
@@ -182,9 +182,9 @@ impl ArgumentResolver<'_> {
     fn choose_address(&self, source: &Source, mut addresses: Vec<IpAddr>) -> Result<IpAddr, Error> {
         let TraceOptions { from, to: Target { name, .. }, family, .. } = self.options;
         let client_families = Vec::from_iter(addresses_of(source).into_iter().map(Family::of));
-        let has_fixed_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
+        let is_client_given_by_address = !matches!(source, Source::Host(None) | Source::Container(_, None));
         addresses.retain(|address| family.is_none_or(|family| family == Family::of(*address)));
-        addresses.retain(|address| !has_fixed_address || client_families.contains(&Family::of(*address)));
+        addresses.retain(|address| !is_client_given_by_address || client_families.contains(&Family::of(*address)));
 
         let client = if let Source::Container(client, _) = source { Some(Namespace::of(client)?) } else { None };
         addresses.sort_by_key(|address| {

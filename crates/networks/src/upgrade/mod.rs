@@ -176,6 +176,7 @@ fn migrate_setting(runtime: &Runtime) -> Result<Decision, Error> {
             }
             return Ok(Decision::LeaveToUfw { rules, networks });
         }
+        // The key is unset, and no earlier upgrade has made this decision, so write the key below.
         None if !Path::new(UPGRADE_STAMP).exists() => {}
         _ => return Ok(Decision::NotNeeded),
     }
@@ -204,7 +205,7 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     }
     // If ufw restricts a port number to certain clients, advise a rule with the container's address. A rule like
     // `allow to any port 80` would lift the restriction for other containers, too.
-    // A ufw command cannot express SCTP or an unknown container port, so skip such ports.
+    // A ufw command cannot express SCTP or an unknown container port, so such ports get no rule here.
     let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
             && port.target.1 != default_drop::UNKNOWN_PORT

@@ -147,7 +147,7 @@ mod tests {
     fn only_rules_for_some_clients_of_the_subnet_are_allow_lists() {
         let subnet = ContainerSubnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
         let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2].into(), 80) };
-        for (line, is_allow_list, decides_about_web) in [
+        for (line, is_allow_list, admits_clients_to_web) in [
             ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
             ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true, true),
             ("-s 192.0.2.7/32 -p udp -m udp --dport 80 -m comment --comment app -j ACCEPT", true, false),
@@ -165,7 +165,7 @@ mod tests {
         ] {
             let rule = AllowRule::parse(line);
             assert_eq!(rule.as_ref().is_some_and(|rule| rule.is_allow_list_for(&subnet)), is_allow_list, "{line}");
-            assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), decides_about_web, "{line}");
+            assert_eq!(rule.is_some_and(|rule| rule.admits_clients_to(&web, &subnet)), admits_clients_to_web, "{line}");
         }
     }
 }

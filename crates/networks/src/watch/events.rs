@@ -81,10 +81,10 @@ impl EventSummary {
         (!causes.is_empty()).then(|| format!("after {}", causes.join(" and ")))
     }
 
-    /// Records what an event may have broken. Returns a label for the event, like `nft changed the firewall`, or `None`
+    /// Records what an event may have broken. Returns the kind of the event, like `nft changed the firewall`, or `None`
     /// if the event is ignored.
     ///
-    /// If events with the same label keep turning out to be harmless, the watcher reacts to them more slowly.
+    /// If events of the same kind keep turning out to be harmless, the watcher reacts to them more slowly.
     pub(super) fn add(&mut self, event: Event) -> Option<String> {
         let (scope, cause) = match event {
             // Ignore the deletion of a container's veth, because a repair cannot recreate it; only a new ADD can. Such
@@ -147,12 +147,12 @@ impl EventSummary {
         Some(cause)
     }
 
-    /// Records a deleted or degraded link, unless a DEL is removing it. Returns a label for the event, so that the
+    /// Records a deleted or degraded link, unless a DEL is removing it. Returns the kind of the event, so that the
     /// watcher can recognise repetitions.
     fn add_link(&mut self, link: Link) -> String {
-        // Repeated events should get the same label. Programs like Docker give each link a new name, so label their
-        // links by type, like `veth`. Label cnm's links by name.
-        let label = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
+        // Repeated events should be of the same kind. Programs like Docker give each link a new name, so use the type
+        // of their links, like `veth`. For cnm's links, use the name.
+        let event_kind = if link.alias.starts_with("cnm ") { &link.name } else { link.kind.name() }.to_owned();
         // DEL moves a link to the link group `leaving_group` before it deletes the link.
         let is_being_removed =
             Owner::of_alias(&link.alias).is_some_and(|owner| link.group == leaving_group(&owner.network));
@@ -160,7 +160,7 @@ impl EventSummary {
         if !is_being_removed {
             self.links.push(link);
         }
-        label
+        event_kind
     }
 }
 

@@ -17,7 +17,7 @@ use crate::store;
 const PLUGINS_WITH_CHAINS: [&str; 3] = ["bridge", "portmap", "ptp"];
 
 /// Whether another project's plugin may be responsible for deleting the firewall rules of `rule_owner`.
-pub(super) fn may_other_plugin_delete(runtime: &Runtime, rule_owner: &RuleOwnerId) -> bool {
+pub(super) fn may_belong_to_other_plugin(runtime: &Runtime, rule_owner: &RuleOwnerId) -> bool {
     let RuleOwnerId::Container(owner) = rule_owner else { return false };
     let mut plugin_names = PLUGINS_WITH_CHAINS.to_vec();
     if let Ok(network) = store::network(runtime, &owner.network) {

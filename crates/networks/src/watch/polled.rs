@@ -35,7 +35,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
     let mut saved_results = cache.modification_times();
     let mut daemons = on_demand_daemons().map(|daemon| (daemon, None));
     loop {
-        #[expect(clippy::disallowed_methods, reason = "the directories may not exist yet")]
+        #[expect(clippy::disallowed_methods, reason = "inotify cannot watch directories that do not exist yet")]
         thread::sleep(UPGRADE_INTERVAL);
         let mut events = Vec::new();
         if has_changed(&mut podman_networks, file_versions()) {
@@ -57,7 +57,7 @@ fn poll(runtime: &Runtime, sender: &Sender<Event>) {
             let socket_time = fs::metadata(&daemon.socket).and_then(|file| file.modified()).ok();
             let symptom = match daemon.ping_and_kill_if_hung() {
                 DaemonHealth::Fine => continue,
-                DaemonHealth::Killed => "was killed",
+                DaemonHealth::Dead => "was killed",
                 DaemonHealth::Hung => "did not answer",
             };
             // Report each daemon process only once. A new process creates a new socket file, so the file's modification

@@ -19,7 +19,7 @@ use system::log;
 
 use super::events::{CheckScope, EventSummary, is_link_of_network, needs_link};
 use super::failures::{Failures, RepairTarget};
-use super::foreign_rules::may_other_plugin_delete;
+use super::foreign_rules::may_belong_to_other_plugin;
 use super::schedule::RoundOutcome;
 use crate::ingress;
 use crate::repair::{Outcome, follow_podman, host, repair_attachments};
@@ -64,7 +64,8 @@ impl Round<'_> {
 
         // If only one container per network was checked as a sample, also check the remaining containers of each
         // damaged network: they may have the same damage.
-        unchecked.retain(|attachment| !samples.is_empty() && damaged_networks.contains(&attachment.network));
+        let has_sampled = !samples.is_empty();
+        unchecked.retain(|attachment| has_sampled && damaged_networks.contains(&attachment.network));
         let (also_repaired, _) = self.repair(&unchecked);
         repaired.extend(also_repaired);
 
@@ -84,9 +85,9 @@ impl Round<'_> {
         // Upgrade cnm's tables first: `nft -f` may have restored the tables of an earlier cnm version, and CHECK does
         // not report their old layout as damage.
         let upgraded = HostFirewall::new(linux::is_own_address).upgrade().map_err(Error::from);
-        match upgraded
-            .and_then(|()| host::delete_stale_rules(&|rule_owner| !may_other_plugin_delete(&self.runtime, rule_owner)))
-        {
+        match upgraded.and_then(|()| {
+            host::delete_stale_rules(&|rule_owner| !may_belong_to_other_plugin(&self.runtime, rule_owner))
+        }) {
             Ok(deleted) => deleted.into_iter().for_each(log::warn),
             Err(error) => log::error(format!(
                 "cannot delete stale firewall rules: {}; run `cnm repair` to retry",
@@ -146,8 +147,8 @@ impl Round<'_> {
         let mut candidates = Vec::from_iter(attachments);
         candidates.sort_by_cached_key(|attachment| {
             let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
-            let is_intact = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
-            (is_intact, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
+            let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
+            (has_no_failed_repair, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
         });
         // The best candidates are sorted last, so they overwrite the earlier entries of the map.
         let samples: HashMap<_, _> =

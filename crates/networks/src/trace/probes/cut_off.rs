@@ -65,8 +65,9 @@ pub(super) fn explain(
     }
 
     match cause.rule.as_deref() {
+        // Keep the general advice unless a chain's policy or catch-all rule has dropped the packet.
         _ if !is_default_drop => {}
-        // An untouched table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
+        // An excluded table gets no accept rules from cnm: it is in `forbiddenTables`, or may be a VPN's kill switch.
         Some(rule) if rule.matched.is_in_excluded_table(family)? => {
             let reason = if is_forbidden_table { "is in forbiddenTables" } else { "also blocks packets of the host" };
             msg = format!(
