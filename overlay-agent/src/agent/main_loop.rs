@@ -76,7 +76,8 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The network settings from the plugin's last STATUS call. `None` if they list this host's address ranges.
+    /// The network settings from the plugin's last STATUS call. `None` after an ADD, and if the network's configuration
+    /// fixes this host's address ranges, as `--ip-range` does.
     ///
     /// `network create` calls STATUS, and then sends [`Request::Define`]. At `Define`, the agent uses these settings to
     /// reserve address ranges for this host, so that the first ADD need not wait.
@@ -166,8 +167,8 @@ impl<'a> Agent<'a> {
     /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a new host at once, so that the agent still knows it after a crash. If the host were forgotten and
-        // unreachable, a local `network rm` would wrongly count as a removal on that host, too.
+        // Save a new host at once, so that the agent still knows it after a crash. `network rm` lists the unreachable
+        // hosts that may keep the network, and a forgotten host would be missing from that list.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }

@@ -12,7 +12,7 @@ use crate::config::Config;
 /// Documentation addresses (RFC 5737 and 3849). A route lookup for them normally finds the default route.
 const DOCUMENTATION_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
-/// How often `find_changed` repeats its route lookup, because a multipath route may pick another uplink each time.
+/// How many times `find_changed` repeats its route lookup, because a multipath route may pick another uplink each time.
 const MAX_UPLINK_ATTEMPTS: usize = 32;
 /// The port of the discard service. Any port would do for a route lookup.
 const DISCARD_PORT: u16 = 9;

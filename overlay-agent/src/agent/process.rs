@@ -30,7 +30,7 @@ pub(super) struct Process {
     pub(super) server: Server,
     /// The requests that wait for other hosts, each with its time of arrival.
     pub(super) waiting_requests: Vec<(PendingRequest, Instant)>,
-    /// The plugin's latest `Admit` request (from CHECK or STATUS) for each network with the option `ingress`.
+    /// The plugin's latest `Admit` request for each network with the option `ingress`.
     ///
     /// Ingress works only if this host has claimed its containers' address range. If ADD ran before the agent's first
     /// start, the claim is missing. The agent makes the claim once it has read the containers from the kernel. It needs

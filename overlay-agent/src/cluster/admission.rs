@@ -94,13 +94,16 @@ impl Cluster {
         }
     }
 
-    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether the
-    /// network has such containers.
+    /// Claims the host subnets of containers that were connected before this agent's first start. Returns whether it
+    /// has tried to claim any.
     pub(crate) fn claim_for_containers(&mut self, request: &AdmitRequest) -> bool {
         let network = self.subscriptions.networks.get(&request.vni);
-        let is_needed = self.claims.get(request.vni).is_none_or(|claim| claim.subnets.is_empty())
-            && network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()))
-            && check_network(request, &self.members, &self.claims).is_ok();
+        let has_containers =
+            network.is_some_and(|network| network.local.endpoints.values().any(|endpoint| !endpoint.is_gateway()));
+        let lacks_host_subnet = self.claims.get(request.vni).is_none_or(|claim| claim.subnets.is_empty());
+
+        let is_needed =
+            has_containers && lacks_host_subnet && check_network(request, &self.members, &self.claims).is_ok();
         if is_needed {
             self.claim_in_advance(request);
         }
@@ -214,13 +217,7 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
         .known
         .iter()
         .filter(|host| host.claims.get(&request.vni).is_some_and(|claim| !claim.subnets.is_empty()));
-    let is_down = |host: &&KnownHost| {
-        !members
-            .replicas
-            .get(host.address)
-            .is_some_and(|member| member.record.id == host.id && members.is_alive(member))
-    };
-    let mut down: Vec<&KnownHost> = holders.filter(is_down).collect();
+    let mut down: Vec<&KnownHost> = holders.filter(|host| !members.sends_heartbeats(host)).collect();
     down.sort_by_key(|host| host.last_heartbeat);
     if !down.is_empty() {
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();

@@ -38,6 +38,7 @@ pub(super) struct Entry {
     pub(super) removal: Option<Removal>,
 }
 
+/// The record that a network was removed from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Removal {
     /// The definition that the cluster had until the removal.

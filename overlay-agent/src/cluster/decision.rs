@@ -112,7 +112,7 @@ impl Decision<'_> {
     fn removal_problem(&self) -> Option<Problem> {
         let HostDefinition { network, host, .. } =
             self.own.as_ref().filter(|own| self.entry.removes(&own.network, own.id))?;
-        let what = "the cluster has removed the network while this host was no member";
+        let what = "the cluster has removed the network while this host was not a member";
         let advice = "stop the network's containers and remove the network on this host; recreate it if needed";
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }

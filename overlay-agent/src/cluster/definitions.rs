@@ -38,8 +38,9 @@ impl Cluster {
         self.advertise_claims();
     }
 
-    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. In a conflict,
-    /// the new settings overwrite the catalog's entry. The agent has checked during ADD that this host may do so.
+    /// Advertises this host's settings and address ranges for a network after an ADD has changed them. If the new
+    /// settings conflict with the cluster's definition in the catalog, they replace that definition. The agent has
+    /// checked during ADD that this host may do so.
     pub(super) fn advertise_admitted(&mut self, vni: Vni) {
         if let Some(Claim { network, .. }) = self.claims.get(vni)
             && let Some(in_catalog) = self.members.catalog.0.get(&network.name).and_then(Entry::authoritative)

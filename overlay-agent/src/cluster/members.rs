@@ -35,7 +35,7 @@ use crate::host::{HostId, OwnAddresses, wireguard_address};
 use crate::transport::{Datagrams, GossipSocket, Statistics};
 use crate::upgrade;
 
-/// How long hosts have to answer before they count as missing, after the agent has started or a seed was added.
+/// How long hosts may take to answer before they count as missing, after the agent has started or a seed was added.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many known hosts the agent contacts each second while it reaches no other host.
@@ -229,11 +229,11 @@ impl Members {
     pub(super) fn forget_previous_addresses(&mut self, is_complete: impl Fn(&Member) -> bool) -> bool {
         let complete = self.replicas.live_hosts(&self.this).filter(|host| is_complete(host));
         let ids: BTreeSet<HostId> = complete.filter_map(|host| host.record.id).chain([self.id]).collect();
-        let moved = self
+        let removed_or_moved = self
             .others()
             .filter(|host| self.known.is_removed(host) || host.record.id.is_some_and(|id| ids.contains(&id)));
         let previous: Vec<SocketAddr> =
-            moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
+            removed_or_moved.map(|host| host.address).filter(|address| !self.replicas.is_alive(*address)).collect();
 
         previous.iter().for_each(|address| self.replicas.forget(*address));
         !previous.is_empty()
@@ -281,6 +281,11 @@ impl Members {
     /// may still run.
     pub(crate) fn is_alive(&self, host: &Member) -> bool {
         self.replicas.is_alive(host.address)
+    }
+
+    /// Whether a remembered host is alive. Heartbeats of another host that has taken over its address do not count.
+    pub(super) fn sends_heartbeats(&self, host: &KnownHost) -> bool {
+        self.replicas.get(host.address).is_some_and(|member| member.record.id == host.id && self.is_alive(member))
     }
 
     /// Whether an agent's heartbeats have been missing for long enough to report its host as unreachable.

@@ -49,7 +49,8 @@ pub(super) fn merge(vni: Vni, local: &NetworkRecord, this: &Member, other_hosts:
         owners.add(host, vni);
     }
 
-    // If endpoints share an IP address, only the newest keeps it. If they share a MAC address, only the newest is kept.
+    // Resolve duplicates in favour of the newest endpoint. An older endpoint with the same IP address loses only that
+    // address. An older endpoint with the same MAC address is omitted entirely.
     for advertised @ AdvertisedEndpoint { host, mac, record } in &owners.endpoints {
         let addresses = record.endpoint.addresses.iter().copied();
         let addresses: BTreeSet<IpAddr> =
@@ -144,7 +145,7 @@ impl<'a> Owners<'a> {
         });
         let advice = match host_without_subnet {
             Some(host) if endpoint.is_gateway() && winner.record.endpoint.is_gateway() => format!(
-                "both hosts took the same part of the subnet as their host subnet while they could not reach \
+                "both hosts took the same part of the subnet for their containers while they could not reach \
                  each other. On {}, stop all containers of the network, and start them again. If the network has \
                  `ingress`, also recreate the network while they are stopped",
                 host_label(host, this)

@@ -145,8 +145,8 @@ impl Cluster {
 
     /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // `last_full_read` is put back only at the end, so if this future is
-        // cancelled midway, the field stays `None`, and the next call reads all hosts immediately.
+        // Take `last_full_read` out of the schedule until the end of this function. If this future is cancelled midway,
+        // the field stays `None`, which makes the next call read all hosts immediately.
         let last_full_read = self.schedule.last_full_read.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
         // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
         let reads_all = self.subscriptions.is_joining()
@@ -202,6 +202,7 @@ impl Cluster {
         self.schedule.last_full_read = Some(last_full_read);
     }
 
+    /// Updates the long-term lists of hosts and networks, and drops expired subscriptions and host subnets.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
@@ -229,10 +230,11 @@ impl Cluster {
     fn settle_claims(&mut self) {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
-                let new = replacement.map_or("no host subnet".to_owned(), |subnet| subnet.to_string());
-                info!(
-                    "network {network}: {subnet} belongs to another host, too; new containers get addresses of {new}"
-                );
+                let consequence = match replacement {
+                    Some(replacement) => format!("new containers get addresses of {replacement}"),
+                    None => "this host has found no free host subnet to replace it".to_owned(),
+                };
+                info!("network {network}: {subnet} belongs to another host, too; {consequence}");
             }
             self.advertise_claims();
         }

@@ -94,7 +94,8 @@ pub struct KnownHost {
     pub(crate) address: SocketAddr,
     #[serde(default)]
     pub(crate) version: Option<String>,
-    /// When the host's last heartbeat arrived at any host (Unix time).
+    /// When the host's last heartbeat arrived at any host (Unix time). If `is_removed` is set, this is instead the time
+    /// of the removal plus a margin, and can be in the future.
     #[serde(rename = "heard")]
     pub(crate) last_heartbeat: u64,
     /// The host's tunnel address in each network.

@@ -29,12 +29,10 @@ impl Cluster {
                 [name.clone(), address.to_string(), address.ip().to_string(), format!("{name} ({})", address.ip())];
             names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
         };
-        let is_running = |host: &&KnownHost| {
-            let member = members.replicas.get(host.address).filter(|member| member.record.id == host.id);
-            member.is_some_and(|member| members.is_alive(member))
-        };
+
         // Several hosts can match, because a new host may have the name or the address of the host that it replaces.
-        let (running, down): (Vec<&KnownHost>, Vec<_>) = members.known.iter().filter(is_named).partition(is_running);
+        let (running, down): (Vec<&KnownHost>, Vec<_>) =
+            members.known.iter().filter(is_named).partition(|host| members.sends_heartbeats(host));
         let down: Vec<KnownHost> = down.into_iter().cloned().collect();
 
         let Some(name) = down.first().map(|host| host.name.clone()) else {

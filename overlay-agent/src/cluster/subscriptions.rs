@@ -30,7 +30,7 @@ use crate::networks::{LocalNetwork, LocalNetworks, Vni};
 /// [`number_endpoints`] needs the sequence numbers in these records. A container that has moved here must get a higher
 /// number than on its old host. The other containers must keep their numbers across a restart of the agent.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a host that joins a network has to send its endpoints, before the other hosts ask for them.
+/// How long a host that joins a network may take to send its endpoints, before the other hosts ask for them.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long this host stays subscribed to a network while it waits for its first container.
 const FIRST_CONTAINER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
 //! Collects the other hosts' WireGuard settings, and detects NAT between the hosts.
 //!
-//! A host behind NAT cannot be reached at its underlay address, which is private and may not be
-//! unique. So the host advertises its WireGuard address (`addresses.tunnel`) instead, as soon as
-//! it has an encrypted network and has detected the NAT.
+//! A host behind NAT cannot be reached at its underlay address, which is private and may not be unique. So the host
+//! advertises its WireGuard address (`addresses.tunnel`) instead, as soon as it has an encrypted network and has
+//! detected the NAT.
 //!
 //! The agent's gossip socket detects NAT in its handshakes with other agents. In `socket.statistics()`:
 //! - `translated` maps a host's advertised address to the different source address of its datagrams.

@@ -135,13 +135,21 @@ pub(super) fn endpoint_entries(
 fn needs_write(link: u32, entry: Entry, existing: &EntriesByKey<'_>) -> bool {
     let Some(current) = existing.get(&entry.into()) else { return true };
     let is_right = current.link == link && current.entry == entry;
+    // `is_external` tests the flag `extern_learn`, which the agent sets on its own entries.
+    if current.is_external() {
+        return !is_right;
+    }
+    // Always replace a dynamic entry, which the kernel has learnt from packets.
+    if !current.is_static() {
+        return true;
+    }
+
     let is_used = match current.entry {
         // A neighbour entry whose MAC address is not in the bridge's FDB is unused: its container was deleted.
         Entry::Neighbour { mac, .. } => existing.contains_key(&Key::Port(mac)),
         Entry::Tunnel { .. } | Entry::Port { .. } => true,
     };
-    // `is_external` tests the flag `extern_learn`, which the agent sets on its own entries.
-    if current.is_external() { !is_right } else { !(current.is_static() && (is_right || is_used)) }
+    !is_right && !is_used
 }
 
 /// Returns the tunnel address of the host to which an entry belongs.

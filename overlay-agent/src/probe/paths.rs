@@ -128,12 +128,15 @@ impl Paths {
     }
 
     pub(crate) fn measure_due(&mut self, sockets: &Arc<dyn ProbeSockets>) {
-        let now = Some(Instant::now());
-        for (&path, state) in self.paths.iter().filter(|(_, state)| state.is_alive && state.ping_due <= now) {
+        let now = Instant::now();
+        for (&path, state) in
+            self.paths.iter().filter(|(_, state)| state.is_alive && state.ping_due.is_none_or(|due| due <= now))
+        {
             if self.started.len() < MAX_RUNNING && self.started.insert(path) {
                 let round_trip = state.round_trips.iter().copied().max().unwrap_or(UNKNOWN_ROUND_TRIP);
                 let timeout = ping::extend_timeout(ping::TIMEOUT, round_trip);
-                let scope = if state.mtu_due <= now { Scope::RoundTripAndMtu } else { Scope::RoundTrip };
+                let is_mtu_due = state.mtu_due.is_none_or(|due| due <= now);
+                let scope = if is_mtu_due { Scope::RoundTripAndMtu } else { Scope::RoundTrip };
                 let measurement = measure(sockets.clone(), path, timeout, scope);
                 // The measurement fails without CAP_NET_RAW. Use an empty result then, which reports no fault.
                 self.running.spawn(async move { (path, measurement.await.unwrap_or_default()) });

@@ -12,9 +12,9 @@ use tokio::time::{self, Instant};
 use super::sockets::{Destination, KernelSockets, ProbeSocket, ProbeSockets};
 use super::{IPV4_HEADER, IPV6_HEADER};
 
-/// How often an echo request is repeated, because requests and replies can be lost.
+/// The pause before an echo request is repeated, because requests and replies can be lost.
 const INTERVAL: Duration = Duration::from_millis(150);
-/// How long a nearby host has to answer. Five echo requests are sent in this time.
+/// How long a nearby host may take to answer. Five echo requests are sent in this time.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(750);
 /// The size that selects an echo request without data, in either IP family.
 pub(super) const SMALLEST_SIZE: usize = 0;
@@ -66,7 +66,7 @@ pub(crate) async fn answers(
                 return false;
             };
             // Any ICMP packet from the host proves that it is up, even a "port unreachable" for gossip that was sent to
-            // its stopped agent.
+            // its stopped agent. So count every packet as the reply to the first request (index 0).
             pinger.exchange(SMALLEST_SIZE, |_| Some(0)).await.is_some()
         });
     }

@@ -219,7 +219,8 @@ struct Worker<D> {
 struct Peer {
     /// The peer's session id, or [`UNKNOWN_SESSION`].
     session: u64,
-    /// The format version of datagrams to this peer. It is 0 (the oldest format) until the peer's handshake arrives.
+    /// The format version of datagrams to this peer. Until the peer's handshake arrives, the field is 0, and datagrams
+    /// are sent with [`OLDEST_VERSION`].
     version: u8,
     /// The latest unsent message from each gossip instance. It is sent once the handshake has delivered the peer's
     /// session id.

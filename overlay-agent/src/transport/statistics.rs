@@ -42,6 +42,7 @@ pub(crate) struct Statistics {
     pub(crate) rejected: BTreeMap<Rejection, u64>,
     /// The time of the last refused datagram, by sender and reason. Has at most `MAX_SENDERS` entries.
     pub(crate) senders: BTreeMap<(IpAddr, Rejection), Instant>,
+    /// The time at which expired entries were last removed from `senders`. `None` before the first refused datagram.
     senders_pruned_at: Option<Instant>,
     /// For each host behind NAT, by its advertised address: the source address with which its datagrams arrive.
     pub(crate) translated: BTreeMap<SocketAddr, SocketAddr>,
@@ -57,7 +58,8 @@ pub(crate) struct Statistics {
 impl Statistics {
     pub(super) fn reject(&mut self, sender: IpAddr, rejection: Rejection) {
         *self.rejected.entry(rejection).or_default() += 1;
-        // Forget past senders only now and then, so that a flood of datagrams stays cheap to refuse.
+        // Remove expired senders to make room for new ones. Scan the map at most once per `REPORT_TIME`, so that a
+        // flood of refused datagrams costs little CPU time.
         if self.senders_pruned_at.is_none_or(|time| time.elapsed() >= REPORT_TIME) {
             self.senders.retain(|_, time| time.elapsed() < REPORT_TIME);
             self.senders_pruned_at = Some(Instant::now());

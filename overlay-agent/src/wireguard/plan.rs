@@ -16,8 +16,8 @@ use crate::host::{HostId, wireguard_address};
 
 /// How long each endpoint of a host is tried. WireGuard repeats a handshake after 5 seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
-/// How often each endpoint is tried before two hosts behind NAT use a relay. The first attempt at hole punching may
-/// fail, because a NAT router passes incoming packets only after its own host has sent packets to that peer.
+/// How many times each endpoint is tried before two hosts behind NAT use a relay. The first attempt at hole punching
+/// may fail, because a NAT router passes incoming packets only after its own host has sent packets to that peer.
 const ROUNDS: usize = 2;
 /// Without a new handshake for this time, WireGuard closes a connection (`REJECT_AFTER_TIME`).
 const SESSION_TIMEOUT: Duration = Duration::from_secs(180);

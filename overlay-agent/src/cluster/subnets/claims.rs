@@ -309,6 +309,7 @@ impl Claims {
 }
 
 impl Competition<'_> {
+    /// Returns the rank of this host's claim on a subnet that it has used `since` that Unix time (`None`: not yet).
     fn own_rank(&self, since: Option<u64>) -> Rank {
         Rank { since: since.unwrap_or(u64::MAX), id: self.own_id, address: self.own_address }
     }

@@ -14,7 +14,7 @@ use model::{Family, ingress_addresses};
 use crate::cluster::records::Claim;
 
 /// The maximum number of bits in an ingress address that identify the host. At least 8 bits remain for the containers.
-const MAX_HOST_BITS: u8 = 20;
+const MAX_INDEX_BITS: u8 = 20;
 
 /// Returns a host's range of IPv4 ingress addresses in a network, or `None` if the network lacks `ingress`, or the host
 /// has no host subnet.
@@ -27,12 +27,11 @@ pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     // the fewest host subnets: it needs the fewest bits to identify a host, which leaves the most for containers.
     let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
-    let (index_bits, subnet) = divided.min().filter(|(index_bits, _)| *index_bits <= MAX_HOST_BITS)?;
+    let (index_bits, subnet) = divided.min().filter(|(index_bits, _)| *index_bits <= MAX_INDEX_BITS)?;
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;
 
     let IpNet::V4(range) = ingress_addresses(Family::V4) else { return None };
-    // An ingress address consists of the fixed prefix `range`, the host subnet's index, and the
-    // container's index.
+    // An ingress address consists of the fixed prefix `range`, the host subnet's index, and the container's index.
     let length = range.prefix_len() + index_bits;
     let index = prefix_bits(host_subnet) & ((1 << index_bits) - 1);
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | index << (32 - length)), length).ok()
