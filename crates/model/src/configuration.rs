@@ -113,8 +113,8 @@ pub const NAME_KEYS: [&str; 3] = ["K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME", "
 /// The length of a short allocation id, as Nomad prints it.
 pub const NOMAD_SHORT_ID: usize = 8;
 
-/// Returns the container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the host name, and
-/// Nomad the task group.
+/// Returns the container's name in `CNI_ARGS`: podman and Kubernetes pass `K8S_POD_NAME`, nerdctl the container's
+/// hostname, and Nomad the task group.
 ///
 /// # Errors
 /// `Code::InvalidEnvironment` for unknown `CNI_ARGS`.

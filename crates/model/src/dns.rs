@@ -24,8 +24,8 @@ pub struct DnsEntry {
     /// The host's addresses in the network (the gateways). The DNS server listens on them. Empty if the host has no
     /// address in the network.
     pub servers: Vec<IpAddr>,
-    /// The upstream servers of the network; an empty list selects the host's servers. `None` if the caller does not
-    /// know them: then the servers that ADD has saved stay valid.
+    /// The upstream servers of the network; an empty list selects the host's servers. `None` keeps the upstream servers
+    /// that an earlier ADD has saved.
     pub forward: Option<Vec<IpAddr>>,
     /// Whether the network is internal. Then queries are not forwarded upstream, because a container could leak data
     /// through them.

@@ -63,7 +63,8 @@ pub fn main_address(ips: &[Ip]) -> Option<IpAddr> {
     ips.iter().map(|ip| ip.address.addr()).min_by_key(IpAddr::is_ipv6)
 }
 
-/// Returns the first address of a subnet. It is the gateway if neither the configuration nor the lease names another.
+/// Returns the first host address of a subnet: 10.1.2.1 for 10.1.2.0/24. It is the gateway if neither the configuration
+/// nor the lease names another.
 #[must_use]
 pub fn first_address(subnet: IpNet) -> Option<IpAddr> {
     match subnet.network() {

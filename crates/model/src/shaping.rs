@@ -16,8 +16,9 @@ use crate::Owner;
 const TICKS_IN_8_US: u64 = 125;
 /// Ticks of the packet scheduler in a second.
 const TICKS_PER_SECOND: u64 = 15_625_000;
-/// The longest burst duration, in packet scheduler ticks, on kernels that store it as a 32-bit number of nanoseconds.
-const LONGEST_BUFFER: u32 = u32::MAX >> 6;
+/// The longest burst duration, in packet scheduler ticks of 64 ns, on kernels that store it as a 32-bit number of
+/// nanoseconds.
+const LONGEST_BUFFER: u32 = u32::MAX / 64;
 /// The placeholder that runtimes with the library go-cni pass if the user has set no burst: 2^32 - 1 bits, converted to
 /// bytes.
 const UNSET_BURST: u32 = u32::MAX / 8;
@@ -29,11 +30,11 @@ const LARGEST_PACKET: u64 = 65_536;
 /// A rate divided by this number gives the bytes of 25 ms. As in the reference plugin, a queue holds that many bytes
 /// plus the burst.
 const QUEUE_RATE_DIVISOR: u64 = 40;
-/// The rate of the class for unlimited traffic, as in the reference plugin. Bytes per second.
+/// The rate of the htb class for unlimited traffic, as in the reference plugin. Bytes per second.
 pub const UNLIMITED_RATE: u64 = 100_000_000_000;
-/// Minor number of the class for unlimited traffic, as in the reference plugin.
+/// Minor number of the htb class for unlimited traffic, as in the reference plugin.
 pub const UNLIMITED_CLASS: u16 = 0x1;
-/// Minor number of the class for limited traffic, as in the reference plugin.
+/// Minor number of the htb class for limited traffic, as in the reference plugin.
 pub const LIMITED_CLASS: u16 = 0x30;
 
 /// A configured rate limit: an average rate, and a burst size by which traffic may briefly exceed the rate.
@@ -67,8 +68,9 @@ impl RateLimit {
     /// the user has set no burst.
     fn literal_bucket(self) -> TokenBucket {
         let bucket = self.reference_bucket();
-        let bytes = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
-        if self.overflows() && bytes < LARGEST_PACKET {
+        let capacity = self.rate.saturating_mul(bucket.buffer.into()) / TICKS_PER_SECOND;
+        // If the burst's duration has wrapped around, the bucket may be too small for a single packet.
+        if self.overflows() && capacity < LARGEST_PACKET {
             return TokenBucket { buffer: u32::MAX, ..bucket };
         }
         bucket
@@ -109,12 +111,12 @@ impl RateLimit {
             return Err(format!("has the rate {}, not {} bytes per second", have.rate, want.rate));
         }
         if have.limit != want.limit && have.limit != reference.limit {
-            return Err(format!("has the limit {}, not {} bytes", have.limit, want.limit));
+            return Err(format!("has the limit {}, not {} bytes (the size of its queue)", have.limit, want.limit));
         }
         let is_same = |buffer: u32| have.buffer == buffer || have.buffer == buffer.min(LONGEST_BUFFER);
         // COMPAT(0.3.0): that release used CRI-O's placeholder for an unset burst as a real size, so accept that, too.
         if !is_same(want.buffer) && !is_same(reference.buffer) && !is_same(self.literal_bucket().buffer) {
-            return Err(format!("has the buffer {}, not {} ticks", have.buffer, want.buffer));
+            return Err(format!("has a burst duration of {}, not {} ticks of 64 ns", have.buffer, want.buffer));
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ impl Mac {
     /// The all-zero address, for callers that must pass a MAC address but know or need none.
     pub const PLACEHOLDER: Self = Self([0; 6]);
 
-    /// Makes a unicast, locally administered address from random bytes, by setting the two lowest bits of the first
-    /// byte (IEEE 802).
+    /// Makes a unicast, locally administered address from random bytes: clears the multicast bit and sets the local bit
+    /// of the first byte (IEEE 802).
     #[must_use]
     pub const fn local(mut random: [u8; 6]) -> Self {
         random[0] = (random[0] & 0xfe) | 0x02;

@@ -108,8 +108,8 @@ pub struct Join {
     pub network: Vec<SharedResource>,
     /// Objects of the endpoint: addresses, routes, masquerading.
     pub endpoint: Vec<Resource>,
-    /// Name of a bridge port. ADD waits until it forwards frames, because the first packets of the container would be
-    /// lost otherwise.
+    /// Name of the container's bridge port, if it has one. ADD waits until the port forwards frames, because the first
+    /// packets of the container would be lost otherwise.
     pub port: Option<String>,
     /// New MAC address of the link in the sandbox, if it is derived from the IP address ([`Mac::of_ip`]).
     pub mac: Option<Mac>,

@@ -20,8 +20,8 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether cnm has certainly created the rules, and knows which link belongs to their container or network. If so,
-    /// cnm deletes the rules as stale once that link is gone.
+    /// Whether the rules are recognisably cnm's, and can be traced to a link of their container or network. cnm deletes
+    /// such rules as stale once that link is gone.
     ///
     /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Stale rules that
     /// are not traceable are deleted only in two cases:

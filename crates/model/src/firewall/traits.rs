@@ -31,7 +31,7 @@ pub trait Firewall {
     /// Says what is missing, and how to install or enable it.
     fn usable(&mut self, backend: Backend) -> Result<(), KernelError>;
 
-    /// Checks whether a backend for [`Forwarding`] can be used.
+    /// Checks whether the plugin `firewall` can use this backend.
     ///
     /// # Errors
     /// Says what is missing, and how to install or enable it.
@@ -84,7 +84,7 @@ pub trait Firewall {
     /// last endpoint deletes that rule.
     ///
     /// # Errors
-    /// The first error. [`Firewall::remove`] deletes the rules that were installed before it.
+    /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
     /// Completes [`Firewall::install`]: if an intent needs its subnet in a firewalld zone, adds the subnet to that

@@ -214,8 +214,8 @@ pub trait Kernel {
 
     /// Creates NAT rules in the sandbox for ports that all hosts of an overlay publish (routing mesh).
     ///
-    /// Other hosts forward such connections to an alias address of the container. The rules translate the alias to the
-    /// container's real address. If `target` has no addresses, the rules are deleted.
+    /// Other hosts forward such connections to a stand-in address for the container. The rules translate the stand-in
+    /// to the container's real address. If `target` has no addresses, the rules are deleted.
     fn set_ingress_target(&mut self, target: &IngressTarget) -> Result<(), KernelError>;
 
     /// Returns whether the sandbox has all the routing mesh's NAT rules that [`Kernel::set_ingress_target`] creates.

@@ -99,7 +99,7 @@ impl LinkKind {
                 Some(format!("has mode {}, not {}", have.as_str(), want.as_str()))
             }
             (Self::Ipvlan { flag: want, .. }, Self::Ipvlan { flag: have, .. }) if want != have => {
-                Some(format!("has the flag {}, not {}", have.as_str(), want.as_str()))
+                Some(format!("has the ipvlan flag `{}`, not `{}`", have.as_str(), want.as_str()))
             }
             (Self::Vlan { id: want }, Self::Vlan { id: have }) if want != have => {
                 Some(format!("has VLAN id {have}, not {want}"))

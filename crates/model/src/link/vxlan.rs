@@ -49,7 +49,11 @@ impl Vxlan {
             return Some(format!("has local address {}, not {}", have.local, self.local));
         }
         if have.group != self.group {
-            return Some(format!("has group {}, not {}", or_none(have.group), or_none(self.group)));
+            return Some(format!(
+                "has group {}, not {} (the multicast group or default remote host)",
+                or_none(have.group),
+                or_none(self.group)
+            ));
         }
         if have.underlay != self.underlay {
             return Some(format!(

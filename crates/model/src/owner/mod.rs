@@ -94,7 +94,7 @@ impl Owner {
         u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRIC_MARK
     }
 
-    /// Returns whether a metric is [`Owner::route_metric`] of some attachment.
+    /// Returns whether a metric is in the range that [`Owner::route_metric`] uses.
     #[must_use]
     pub const fn is_route_metric(metric: u32) -> bool {
         metric >> 30 == ROUTE_METRIC_MARK >> 30

@@ -35,7 +35,7 @@ pub struct OwnerTag {
 
 impl OwnerTag {
     /// Reads the two hashes at the beginning of a firewall comment, or of a link alias made by `Owner::alias`. `None`
-    /// if there is none.
+    /// if `text` does not begin with such hashes.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text = text.strip_prefix("cnm ").unwrap_or(text);
@@ -53,7 +53,7 @@ impl OwnerTag {
     }
 
     /// Reads the third hash, which follows the network's and the endpoint's, from a comment made by
-    /// [`OwnerTag::shared_comment_with_hash`]. `None` if it has none.
+    /// [`OwnerTag::shared_comment_with_hash`] or `Owner::container_comment`. `None` if there is no third hash.
     #[must_use]
     pub fn read_hash(comment: &str) -> Option<&str> {
         let after_tag = comment.get(TAG_LENGTH..)?.strip_prefix(' ')?;
@@ -102,6 +102,7 @@ impl OwnerTag {
     /// Returns the names of the network's links that another program has created, as listed in an alias made by
     /// `Owner::full_alias`.
     pub fn foreign_links(alias: &str) -> impl Iterator<Item = &str> {
+        // The alias has the form `cnm TAG foreign:br0 foreign:br1 [ADDRESSES] …`.
         alias.split(' ').skip(2).map_while(|word| word.strip_prefix(FOREIGN_PREFIX))
     }
 
