@@ -11,7 +11,7 @@ pub(crate) const DRIFT: Code = Code::Other(100);
 
 /// The advice for a kernel without VLAN filtering on bridges.
 pub(crate) const NO_VLAN_FILTERING: &str =
-    "it needs CONFIG_BRIDGE_VLAN_FILTERING; remove vlan and vlanTrunk from the network, or boot another kernel";
+    "the kernel needs CONFIG_BRIDGE_VLAN_FILTERING; remove vlan and vlanTrunk from the network, or boot another kernel";
 
 /// Returns the error with which CHECK reports that `object` differs from its wanted state.
 pub(crate) fn drift(object: impl Display, difference: impl Display) -> Error {

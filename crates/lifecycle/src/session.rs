@@ -130,7 +130,7 @@ impl<'kernel> Session<'kernel> {
         self.state.pending.push((netns, change));
     }
 
-    /// Sends the queued changes, one send for each namespace, and returns the first error.
+    /// Sends the queued changes, one batch for each namespace, and returns the first error.
     pub(crate) fn flush(&mut self) -> Result<(), Error> {
         let pending = std::mem::take(&mut self.state.pending);
         for netns in [Netns::Host, Netns::Sandbox] {
@@ -202,8 +202,8 @@ impl<'kernel> Session<'kernel> {
     ///
     /// - The sysctl is in the sandbox.
     /// - The sysctl is `accept_dad`, which only speeds up the first connection.
-    /// - The sysctl's link has IPv6 disabled. With IPv6, the host needs sysctls like `accept_ra` as protection against
-    ///   containers.
+    /// - The sysctl's link has IPv6 disabled. Sysctls like `accept_ra` protect the host against containers, but matter
+    ///   only with IPv6.
     fn is_dispensable(&mut self, sysctl: &Sysctl) -> Result<bool, Error> {
         if !sysctl.optional {
             return Ok(false);

@@ -173,9 +173,12 @@ impl LiveOwners {
                     || self.networks.contains(&OwnerTag::network_hash(name))
             }
             RuleOwnerId::Endpoint { tag, .. } => self.tags.contains(tag),
-            RuleOwnerId::Container(Owner { network, container, .. }) => [Some(container.clone()), None]
-                .into_iter()
-                .any(|id| self.containers.contains(&(network_group(network), id))),
+            RuleOwnerId::Container(Owner { network, container, .. }) => {
+                let group = network_group(network);
+                // An endpoint whose alias was truncated has no container id, and may belong to this container.
+                let has_unknown_container = self.containers.contains(&(group, None));
+                has_unknown_container || self.containers.contains(&(group, Some(container.clone())))
+            }
             RuleOwnerId::Subnet { .. } => false,
         }
     }

@@ -40,6 +40,7 @@ pub(crate) fn delete(
 ) {
     match delete_in_sandbox(kernel, owner, spec) {
         Ok(true) => {}
+        // The link was not found in the sandbox, or this call has no sandbox.
         Ok(false) => failures.add(delete_in_other_netns(kernel, owner, spec)),
         Err(error) => failures.add(Err(error)),
     }
@@ -134,7 +135,8 @@ fn delete_routes(kernel: &mut dyn Kernel, network: &Network, is_garbage: &dyn Fn
     apply_all(kernel, Netns::Host, &changes, &[ESRCH])
 }
 
-/// Deletes the links of the network that belong to none of the `valid` endpoints, and their routes.
+/// Deletes the links of the network `name` that belong to none of the `valid` endpoints, and their routes. `kind` is
+/// the links' type, such as `macvlan`.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn LockableKernel,
     name: &str,

@@ -11,8 +11,8 @@ pub(crate) mod on_host;
 use cni::{Error, Interface};
 use model::errno::{EEXIST, ENODEV, EXFULL};
 use model::{
-    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkInOtherNetns, LinkKind, LinkLifetime,
-    LinkName, LinkSpec, LockMode, LockableKernel, Netns, Network, Owner, OwnerTag, SearchResult,
+    ALL_LINKS, CreatedLink, EndpointLinks, HostLock, KernelError, Link, LinkKind, LinkLifetime, LinkName, LinkSpec,
+    LockMode, LockableKernel, Netns, Network, Owner, OwnerTag, SearchResult,
 };
 
 use crate::errors::{after_cleanup, drift};
@@ -145,19 +145,18 @@ pub(crate) fn bridge_is_full(spec: &LinkSpec) -> Error {
 fn vlan_taken(session: &mut Session<'_>, spec: &LinkSpec, error: KernelError) -> Error {
     let Some(parent) = &spec.parent else { return Error::from(error) };
     let index = session.link(parent.netns, &parent.name).ok().flatten().map_or(0, |link| link.index);
-    let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index;
+    let has_vlan = |link: &Link| link.kind == spec.kind && link.parent == index && link.parent_netns.is_none();
 
     // Find the interface that has the VLAN ID, so that the message can name it.
     let links = session.kernel.links(parent.netns, ALL_LINKS).unwrap_or_default();
-    let local_vlan = links.into_iter().find(|link| has_vlan(link) && link.parent_netns.is_none());
-    let has_vlan_in_other_netns =
-        &mut |other: &LinkInOtherNetns| has_vlan(&other.link) && other.link.parent_netns.is_none();
-    let existing_vlan =
-        match (local_vlan, session.kernel.find_in_other_netns(Some(spec.kind.name()), has_vlan_in_other_netns)) {
-            (Some(link), _) => link.name,
-            (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
-            _ => "an interface in another network namespace".into(),
-        };
+    let local_vlan = links.into_iter().find(has_vlan);
+    let in_other_netns = session.kernel.find_in_other_netns(Some(spec.kind.name()), &mut |other| has_vlan(&other.link));
+    let existing_vlan = match (local_vlan, in_other_netns) {
+        (Some(link), _) => link.name,
+        // cnm's alias names the container that has the interface.
+        (None, Ok(SearchResult::Found(other))) if !other.link.alias.is_empty() => other.link.alias,
+        _ => "an interface in another network namespace".into(),
+    };
 
     let msg = format!(
         "failed to create vlan: {} has an interface for this VLAN already, {}",

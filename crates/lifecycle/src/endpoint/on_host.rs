@@ -186,9 +186,9 @@ pub(crate) fn check(
 
 /// Looks up the host's end of the endpoint's veth pair by cnm's name for it, then by the name in prevResult.
 pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous: &AddResult) -> Result<Link, Error> {
-    let is_port = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
+    let may_be_host_veth = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
-    if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(is_port)) {
+    if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
         // Accept only a veth. If the configuration has switched to another bridge since ADD, `recorded` is the old
         // bridge.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
@@ -214,7 +214,8 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // The alias has the attachment's tag, and lists the network's foreign links, such as an administrator's bridge.
+    // The alias identifies the attachment by a pair of hashes (the tag). It also lists the network's links that another
+    // program has created (foreign links), such as an administrator's bridge.
     // - If the tag is right, rewrite the alias only if the foreign links have changed.
     // - Otherwise write the alias only if cnm has named the veth. A veth with another name comes from the reference
     //   plugins, and gets its alias from `cnm upgrade`.

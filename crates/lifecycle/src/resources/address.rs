@@ -33,7 +33,7 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
 }
 
 /// Adds a network's address, such as its gateway, to a host link. Conflicts are searched for only if the address was
-/// missing, so every ADD after the first costs one request (EEXIST).
+/// missing, so every ADD after the first sends only one netlink request, which fails with EEXIST.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     name: &str,
@@ -180,24 +180,26 @@ pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNe
 
 /// Fails if a host link other than `link` already has `address`.
 fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
-    if let Some(route) = kernel.route_to(Netns::Host, address.addr())?
-        && route.local
-        && route.link != link.index
-        && let other_link = kernel.link(Netns::Host, &LinkName::Index(route.link))?
+    // The route to one of the host's own addresses is `local`, and names the link that has the address.
+    let Some(route) = kernel.route_to(Netns::Host, address.addr())? else { return Ok(()) };
+    if !route.local || route.link == link.index {
+        return Ok(());
+    }
+
+    let other_link = match kernel.link(Netns::Host, &LinkName::Index(route.link))? {
         // Tolerate the address on a bridge that is down, such as another container engine's stale bridge. Such a bridge
         // has no subnet route that could compete.
-        && other_link.as_ref().is_none_or(|other_link| other_link.up || !matches!(other_link.kind, LinkKind::Bridge { .. }))
-    {
-        let other_link = other_link.map_or_else(|| format!("link {}", route.link), |other_link| other_link.name);
-        let what = if matches!(link.kind, LinkKind::Bridge { .. }) {
-            "failed to set bridge addr: the gateway address"
-        } else {
-            "the address"
-        };
-        return Err(Error::config(format!("{what} {} of {name:?} is taken: {other_link:?} has it", address.addr()))
-            .with_details("give this network a subnet of its own, or remove the address from the other interface"));
-    }
-    Ok(())
+        Some(Link { kind: LinkKind::Bridge { .. }, up: false, .. }) => return Ok(()),
+        Some(other_link) => other_link.name,
+        None => format!("link {}", route.link),
+    };
+    let what = if matches!(link.kind, LinkKind::Bridge { .. }) {
+        "failed to set bridge addr: the gateway address"
+    } else {
+        "the address"
+    };
+    Err(Error::config(format!("{what} {} of {name:?} is taken: {other_link:?} has it", address.addr()))
+        .with_details("give this network a subnet of its own, or remove the address from the other interface"))
 }
 
 /// Fails if the subnet of `address` would divert the traffic of an address or default gateway on another host link.

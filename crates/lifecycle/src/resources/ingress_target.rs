@@ -1,8 +1,8 @@
 //! Manages the NAT rules with which a container accepts connections from an overlay's routing mesh.
 //!
 //! The routing mesh publishes a container's port on every host. A host forwards connections to a remote container by an
-//! *ingress address*: an alias for the container that no other host uses, so that replies can return through that host.
-//! Rules in the container's namespace redirect the alias to the container's real address.
+//! *ingress address*: a stand-in for the container that no other host uses, so that replies can return through that
+//! host. Rules in the container's namespace redirect the stand-in to the container's real address.
 
 use cni::Error;
 use model::{IngressTarget, Kernel, Owner};

@@ -89,11 +89,13 @@ pub(super) fn not_supported(spec: &LinkSpec, error: KernelError) -> Error {
         }
         LinkKind::Vlan { .. } => (
             format!("master: {} does not exist, and this kernel cannot create it", spec.name),
-            "it needs CONFIG_VLAN_8021Q (module 8021q): load it, boot another kernel, or name an interface that exists",
+            "the kernel needs CONFIG_VLAN_8021Q: load the module 8021q, boot another kernel, or set the key `master` \
+             to an interface that exists",
         ),
         LinkKind::Dummy => (
             "internal: this kernel has no dummy interfaces".to_owned(),
-            "it needs CONFIG_DUMMY (module dummy): load it, boot another kernel, or set the key `master`",
+            "a network with the key `internal` uses a dummy interface as parent, which needs CONFIG_DUMMY: load the \
+             module dummy, boot another kernel, or set the key `master`",
         ),
         _ => return Error::from(error),
     };

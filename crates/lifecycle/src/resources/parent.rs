@@ -76,10 +76,13 @@ pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, mtu: Op
 /// Deletes a parent interface that cnm has created, unless it is enslaved, for example to a bridge, or a link in any
 /// namespace is stacked on it. The caller holds the host lock exclusively.
 pub(crate) fn delete_unused(kernel: &mut dyn Kernel, parent: &Link) -> Result<(), KernelError> {
+    if !is_created_by_cnm(parent) {
+        return Ok(());
+    }
+
     let uses = |link: &Link| link.parent_netns.is_none() && link.parent == parent.index;
     // `None` searches links of every kind. A namespace that cannot be listed counts as a user of the parent.
-    let used = !is_created_by_cnm(parent)
-        || parent.master != 0
+    let used = parent.master != 0
         || kernel.links(Netns::Host, ALL_LINKS)?.iter().any(uses)
         || kernel.find_in_other_netns(None, &mut |other: &LinkInOtherNetns| uses(&other.link))?
             != SearchResult::NotFound;

@@ -60,8 +60,8 @@ impl<D: Driver> Verbs<'_, D> {
         resources::check_all_shared(session, &network)?;
 
         // If the reference plugin has created the veth pair, the host-side veth has another name than cnm expects.
-        // `renamed` is then (expected name, actual name).
-        let mut renamed = None;
+        // `reference_veth` is then the actual name.
+        let mut reference_veth = None;
         match &endpoint.link {
             Some(link) if link.netns == Netns::Sandbox => in_sandbox::check(session, owner, link, interface, scope)?,
             Some(link) => {
@@ -72,13 +72,15 @@ impl<D: Driver> Verbs<'_, D> {
                     check_foreign_links(session, &host_veth, &network)?;
                 }
                 replace_link_name(&mut endpoint.resources, &link.name, &host_veth);
-                renamed = (host_veth != link.name).then_some((&link.name, host_veth));
+                if host_veth != link.name {
+                    reference_veth = Some(host_veth);
+                }
             }
             None => {}
         }
         resources::check_all(session, &endpoint.resources)?;
-        // Skip the addresses of `CNI_IFNAME` for a driver like `loopback`, because another plugin creates that
-        // interface. The driver `host` creates no interface either, but it reports the host's addresses, so check them.
+        // Check the addresses of `CNI_IFNAME` only if this driver has created that interface, or has reported the
+        // host's addresses (driver `host`). With a driver like `loopback`, the interface belongs to another plugin.
         if scope == Scope::All && (endpoint.link.is_some() || D::ISOLATION == Isolation::Host) {
             check_addresses(session, owner, previous)?;
         }
@@ -90,14 +92,14 @@ impl<D: Driver> Verbs<'_, D> {
         route::omit_replaced_defaults(session, request, &mut join.endpoint)?;
         upgrade::omit_later_resources(session.kernel, &owner.network, &mut join.network)?;
         resources::check_all_shared(session, &join.network)?;
-        if let Some((name, host_veth)) = &renamed {
-            replace_link_name(&mut join.endpoint, name, host_veth);
+        if let (Some(link), Some(host_veth)) = (&endpoint.link, &reference_veth) {
+            replace_link_name(&mut join.endpoint, &link.name, host_veth);
         }
         resources::check_all(session, &join.endpoint)?;
 
         let mut intents = firewall::intents(endpoint.resources.iter().chain(&join.endpoint));
         // Skip `macspoofchk` for an endpoint that the reference plugin created: its rules are in other tables.
-        intents.retain(|intent| renamed.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
+        intents.retain(|intent| reference_veth.is_none() || !matches!(intent, Intent::SpoofCheck { .. }));
         // Use the interface names that netfilter matches, for example the primary name instead of an altname.
         firewall::use_kernel_names(session, &mut intents)?;
         firewall::check(session.kernel, owner, &intents)

@@ -23,8 +23,8 @@ pub(crate) fn isolate(session: &mut Session<'_>, link: &str) -> Result<(), Error
 
 pub(crate) fn ensure(session: &mut Session<'_>, link: &str, flags: PortFlags) -> Result<(), Error> {
     let actual = flags_of(session, link)?.unwrap_or_default();
-    // Never turn hairpin mode off: by default, `vxlan-overlay` sets `flags.hairpin` only during ADD. Its CHECK must
-    // accept the ports that early releases have created without hairpin mode.
+    // Never turn hairpin mode off. By default, `vxlan-overlay` asks for hairpin mode only during ADD, so a repair would
+    // otherwise undo what ADD has set.
     let flags = PortFlags { hairpin: actual.hairpin || flags.hairpin, ..flags };
     if actual == flags {
         return Ok(());

@@ -8,15 +8,15 @@ use model::{Change, Kernel, Netns, RoutingRule};
 use crate::errors::{apply_all, missing};
 use crate::session::Session;
 
-/// Checks that a routing rule exists, if the kernel supports policy routing for the rule's address family. Such a
-/// kernel is recognised by listing at least its default rules.
+/// Checks that a routing rule exists, if the kernel supports policy routing for the rule's address family. A kernel
+/// without that support lists no rule of the family, not even the default rules.
 pub(crate) fn check(session: &mut Session<'_>, rule: &RoutingRule) -> Result<(), Error> {
     let actual = session.kernel.rules()?;
     let has_policy_routing = actual.iter().any(|other| other.dst.addr().is_ipv4() == rule.dst.addr().is_ipv4());
     if !has_policy_routing || actual.contains(rule) {
         return Ok(());
     }
-    Err(missing(format!("routing rule {}: {rule} on the host", rule.priority)))
+    Err(missing(format!("routing rule `{}: {rule}` on the host", rule.priority)))
 }
 
 /// Deletes a network's routing rules. Only a network that is or was `internal` has such rules.

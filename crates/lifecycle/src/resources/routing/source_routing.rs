@@ -22,7 +22,7 @@ pub(super) const TABLE_MAIN: u32 = 254;
 pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
 
 /// Adds a rule `from ADDRESS lookup TABLE` for each address of the link, and moves the link's routes from `main` to
-/// these tables.
+/// each rule's `TABLE`.
 ///
 /// Each step is idempotent. A route is deleted from `main` only after it has been copied to the new tables.
 pub(crate) fn create(session: &mut Session<'_>, routing: &SourceRouting) -> Result<(), Error> {

@@ -2,8 +2,10 @@
 //! the reference plugin creates for the same configuration.
 
 use cni::Error;
+use ipnet::IpNet;
 use model::{
     Classification, Kernel, LIMITED_CLASS, LimitedTraffic, PacketAddress, Qdiscs, RateLimit, RootQdisc, Shaping,
+    SubnetFilter,
 };
 
 use super::{find_host_veth, ifb};
@@ -53,16 +55,7 @@ fn check_root(
         (RootQdisc::Htb { .. }, None) => check_classes(qdiscs, limit, LIMITED_CLASS),
         (RootQdisc::Tbf(_), Some(_)) => Err("has no classes for subnets".into()),
         (RootQdisc::Htb { filters, .. }, Some(Classification { subnets, subnet_class, default_class })) => {
-            let unfiltered_subnet = subnets.iter().find(|subnet| {
-                // Besides a filter on `address`, accept one on the destination address: the reference plugin uses that
-                // for both incoming and outgoing traffic.
-                let same =
-                    |filter: &&model::SubnetFilter| filter.subnet == subnet.trunc() && filter.class == subnet_class;
-                !filters
-                    .iter()
-                    .filter(same)
-                    .any(|filter| filter.address == address || filter.address == PacketAddress::Destination)
-            });
+            let unfiltered_subnet = subnets.iter().find(|subnet| !has_filter(filters, **subnet, subnet_class, address));
             check_classes(qdiscs, limit, default_class).and_then(|()| match unfiltered_subnet {
                 Some(subnet) => Err(format!("has no filter for {subnet}")),
                 None => Ok(()),
@@ -70,6 +63,16 @@ fn check_root(
         }
     };
     result.map_err(|difference| drift(object, difference))
+}
+
+/// Whether one of the htb `filters` puts the packets whose `address` is in `subnet` into `class`.
+///
+/// A filter on the destination address always counts, because the reference plugin uses it for both directions.
+fn has_filter(filters: &[SubnetFilter], subnet: IpNet, class: u16, address: PacketAddress) -> bool {
+    filters.iter().any(|filter| {
+        let matches_address = filter.address == address || filter.address == PacketAddress::Destination;
+        filter.subnet == subnet.trunc() && filter.class == class && matches_address
+    })
 }
 
 /// Checks that an htb qdisc has the expected default class, and that its rate-limited class has the configured rate.

@@ -78,8 +78,8 @@ impl SampleAdd<'_> {
         let session = &mut Session::new(kernel, &mut state);
         self.check_bridges(session).map_err(into_not_available)?;
 
-        // Call the IPAM plugin's STATUS first. If an address range is invalid, the user then gets that plugin's
-        // "invalid configuration" error instead of a later failure.
+        // Call the IPAM plugin's STATUS before using its address ranges. If an address range is invalid, the user then
+        // gets that plugin's "invalid configuration" error instead of a later failure.
         ipam.map_or(Ok(()), Ipam::status)?;
         let lease = sample_lease(self.request, self.ipam_conf);
         let is_lease_known = !lease.ips.is_empty();
