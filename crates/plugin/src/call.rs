@@ -24,8 +24,8 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(plugin_type)?;
-    // ADD saves the sandbox's path for cnm's DNS server, which listens in the sandbox. A CHECK or REPAIR that examines
-    // only the host's objects (`is_host_only`) must not replace the saved path.
+    // cnm's DNS server listens in the sandbox, so ADD saves the sandbox's path for it. A CHECK or REPAIR that examines
+    // only the host's objects (`is_host_only`) prefers the saved path to its own `CNI_NETNS`.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);
@@ -99,7 +99,8 @@ fn open_netns(request: &Request, path: &str) -> Result<Sandbox, SandboxError> {
     if request.netns_override { Sandbox::open_allowing_host(path) } else { Sandbox::open(path) }
 }
 
-/// Opens the sandbox for DEL. Returns `None` if it cannot be opened, usually because it was deleted with its links.
+/// Opens the sandbox for DEL. Returns `None` if it cannot be opened, which usually means that the namespace and its
+/// links are already deleted.
 ///
 /// # Errors
 /// If `CNI_NETNS` is the host's network namespace and the plugin needs a separate one. DEL must not delete links there.

@@ -230,7 +230,7 @@ impl Ipam for Delegate<'_> {
             Some(plugin) => plugin.repair(&self.request),
             None => self.execute(REPAIR).map(drop),
         };
-        // Return `None` if the IPAM plugin does not support cnm's command REPAIR, and fails with "unknown … REPAIR".
+        // An IPAM plugin that lacks cnm's command REPAIR fails with "unknown … REPAIR". Return `None` then.
         // COMPAT(0.1.0): that release's DHCP daemon does not support REPAIR either, and sends such a message.
         match outcome {
             Err(error) if error.msg.starts_with("unknown") && error.msg.ends_with(REPAIR) => None,

@@ -26,7 +26,9 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// A pod whose ADD is under way.
 pub(crate) struct NewPod {
+    /// The pod's Kubernetes namespace.
     namespace: String,
+    /// Name of the pod's host-side veth.
     link: String,
 }
 
@@ -69,6 +71,7 @@ impl NewPod {
         Ok(())
     }
 
+    /// Whether the pod's namespace has a NetworkPolicy. `cnm-kubernetes` keeps a marker file for each such namespace.
     fn has_policy(&self) -> bool {
         // If the marker file cannot be examined, assume a policy, so that the pod does not start unprotected.
         Path::new(NAMESPACES).join(&self.namespace).try_exists().unwrap_or(true)

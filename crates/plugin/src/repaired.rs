@@ -31,8 +31,8 @@ const TEMPORARY_EXTENSION: &str = "new";
 /// Records in an endpoint's file which kinds of objects REPAIR may restore, so that the driver's DEL removes them.
 pub(crate) fn record(owner: &Owner, cleanups: &[Cleanup]) -> Result<(), Error> {
     // Write to /run only if it is the host's /run, because DEL reads the file on the host. cnm's Kubernetes pod has a
-    // private /run, and mounts the host's `/run/cnm.lock` into it. So in the pod, these two paths are on different file
-    // systems.
+    // private /run, and mounts the host's `/run/cnm.lock` into it. So in the pod, /run and the lock file are on
+    // different file systems.
     let is_host_run = file_system_of(HOST_LOCK).is_none_or(|lock| Some(lock) == file_system_of("/run"));
     let [preferred, fallback] = DIRECTORIES;
     if is_host_run && record_in(preferred, owner, cleanups).is_ok() {
