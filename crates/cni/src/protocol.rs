@@ -53,7 +53,8 @@ pub const KEEP_NEXT_ADDRESS: &str = "cnm.dev/keep-next-address";
 
 /// The key in `ipam.args` that makes `host-local` give a restarted or replaced container its earlier address.
 ///
-/// The key is in `args` because the reference plugin and earlier cnm releases ignore `args` without a warning.
+/// The reference plugin and earlier cnm releases do not know this key. It is in `ipam.args` because they ignore that
+/// object without a warning.
 pub const STABLE_ADDRESSES: &str = "stableAddresses";
 
 /// What the plugin's process prints, and its exit status.

@@ -23,7 +23,7 @@ pub(crate) fn apply(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> 
     changes.chunks(MAX_AT_ONCE).flat_map(|chunk| apply_at_once(sockets, netns, chunk)).collect()
 }
 
-/// Sends a batch of changes. A batch of only link deletions is sent link by link, any other with one system call.
+/// Sends changes with one system call. If all changes are `DeleteLink`, sends them one by one instead.
 fn apply_at_once(sockets: &mut Sockets, netns: Netns, changes: &[Change]) -> Vec<Result<(), KernelError>> {
     let indexes: Vec<_> = changes.iter().map(|change| link_index(sockets, netns, change)).collect();
     // If every link lookup has failed, there is nothing to send.

@@ -23,6 +23,7 @@ const DHCP_CLIENT_PORT: u32 = 68;
 const FILTER: [sock_filter; 9] = {
     use libc::{BPF_ABS, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET};
     [
+        // Require the EtherType IPv4, then the IP protocol UDP.
         instruction(BPF_LD | BPF_H | BPF_ABS, (libc::SKF_AD_OFF + libc::SKF_AD_PROTOCOL).cast_unsigned(), 0),
         instruction(BPF_JMP | BPF_JEQ, libc::ETH_P_IP.cast_unsigned(), 6),
         instruction(BPF_LD | BPF_B | BPF_ABS, IP_PROTOCOL_OFFSET, 0),
@@ -37,7 +38,7 @@ const FILTER: [sock_filter; 9] = {
     ]
 };
 
-/// Builds a BPF instruction. If it is a comparison and false, the program skips `skipped` instructions.
+/// Builds a BPF instruction. `k` is its operand. A comparison that fails skips the next `skipped` instructions.
 const fn instruction(code: u32, k: u32, skipped: u8) -> sock_filter {
     sock_filter { code: code as u16, jt: 0, jf: skipped, k }
 }

@@ -53,7 +53,7 @@ fn has_qdisc(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
 }
 
 fn has_action(sockets: &mut Sockets, kind: &str) -> Result<bool, KernelError> {
-    has_kind(sockets, &format!("ask for the action {kind}"), |batch| tc::request_action_without_options(batch, kind))
+    has_kind(sockets, &format!("ask for the tc action {kind}"), |batch| tc::request_action_without_options(batch, kind))
 }
 
 /// Whether the kernel supports a kind of qdisc or tc action. `request` tries to create one without its required

@@ -172,7 +172,8 @@ fn parse_entry(header: &[u8], attributes: Attributes<'_>, mac: Mac) -> Option<Li
     let ip = attributes.find(NDA_DST).and_then(parse_ip);
     let state = read_u16(&header[8..]);
     let flags = header[10];
-    let entry = match (header[0] == AF_BRIDGE, ip) {
+    let is_fdb_entry = header[0] == AF_BRIDGE;
+    let entry = match (is_fdb_entry, ip) {
         (true, Some(vtep)) => Entry::Tunnel { mac, vtep },
         (true, None) if flags & NTF_SELF == 0 => Entry::Port { mac },
         (false, Some(ip)) => Entry::Neighbour { ip, mac },

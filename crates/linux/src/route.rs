@@ -132,20 +132,21 @@ pub fn find_lan_user(address: IpAddr) -> Result<Option<&'static str>, KernelErro
     let outside = outside_address(Family::of(address));
     let mut socket = Netlink::open(netlink::ROUTE).map_err(failed)?;
     let mut batch = socket.batch();
+    // The first lookup shows whether the host has the address. The second finds the default gateway.
     for to in [address, outside] {
         request_lookup(&mut batch, to);
         batch.add_flags(flags::ACK);
     }
 
-    let mut holder = None;
-    let look_up = |message: Message<'_>| match parse_lookup(&message) {
-        Some(route) if route.local => holder = Some("the host"),
-        Some(route) if route.gateway == Some(address) => holder = Some("the host's router"),
+    let mut lan_user = None;
+    let read_reply = |message: Message<'_>| match parse_lookup(&message) {
+        Some(route) if route.local => lan_user = Some("the host"),
+        Some(route) if route.gateway == Some(address) => lan_user = Some("the host's router"),
         _ => {}
     };
     // Ignore the kernel's error replies: they mean that there is no route to the address.
-    socket.exchange(&batch, look_up).map_err(failed)?;
-    Ok(holder)
+    socket.exchange(&batch, read_reply).map_err(failed)?;
+    Ok(lan_user)
 }
 
 fn request_lookup(batch: &mut Batch, to: IpAddr) {

@@ -30,6 +30,7 @@ pub struct Packet<'a> {
     /// The packet's destination address.
     pub to: IpAddr,
     /// The packet's source address, and the index and name of its input link: 0 and `lo` if the host sends the packet.
+    /// `None` if the host sends it from any of its addresses.
     pub from: Option<(IpAddr, u32, &'a str)>,
     /// The packet's firewall mark, or 0.
     pub mark: u32,
@@ -135,8 +136,11 @@ impl RoutingTable {
             return Ok(refusal);
         }
 
-        // A received IPv4 packet (its input link is not 0) is also refused by rp_filter, or if forwarding is off.
-        let Some((IpAddr::V4(_), 1.., link)) = packet.from else { return Ok("a missing route".into()) };
+        // rp_filter and disabled forwarding are checked only for an IPv4 packet that has arrived on a link.
+        let link = match packet.from {
+            Some((source, input_index, input_name)) if source.is_ipv4() && input_index != 0 => input_name,
+            _ => return Ok("a missing route".into()),
+        };
         let is_source_invalid = self.look_up(packet)?.is_err_and(|refusal| matches!(refusal.errno, EINVAL | EXDEV));
         if is_source_invalid {
             for link in [link, "all"] {

@@ -100,8 +100,8 @@ pub struct PeerChange {
 }
 
 impl WireGuard {
-    /// Opens the socket, and looks up WireGuard's netlink family. The family exists once the kernel module is loaded,
-    /// which creating a WireGuard device does.
+    /// Opens the socket, and looks up WireGuard's netlink family. The family exists once the kernel module is loaded.
+    /// Creating a WireGuard device loads the module.
     pub fn open() -> Result<Self, KernelError> {
         const WHAT: &str = "ask the kernel for WireGuard";
         let failed = |error: io::Error| KernelError::io(WHAT, &error);

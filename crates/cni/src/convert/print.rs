@@ -76,21 +76,21 @@ impl AddResult {
 
 fn interface_json(interface: &Interface, version: Version) -> Json {
     let mut object = Members::new();
-    let has_1_1_fields = version >= Version::V1_1_0;
+    let is_v1_1_or_newer = version >= Version::V1_1_0;
     if version < Version::V1_0_0 {
         object.text("name", &interface.name);
         object.nonempty("mac", &interface.mac);
     } else {
         object.nonempty("mac", &interface.mac);
-        object.nonzero("mtu", if has_1_1_fields { interface.mtu } else { 0 });
+        object.nonzero("mtu", if is_v1_1_or_newer { interface.mtu } else { 0 });
         object.text("name", &interface.name);
     }
 
-    if has_1_1_fields {
+    if is_v1_1_or_newer {
         object.nonempty("pciID", &interface.pci_id);
     }
     object.nonempty("sandbox", &interface.sandbox);
-    if has_1_1_fields {
+    if is_v1_1_or_newer {
         object.nonempty("socketPath", &interface.socket_path);
     }
     object.finish()

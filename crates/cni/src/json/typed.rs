@@ -15,7 +15,6 @@ use crate::address::{parse_cidr, parse_ip};
 
 const EXPECTED_ADDRESS: &str = "expected an IP address";
 const EXPECTED_CIDR: &str = "expected an address with prefix length";
-const TEXT: &str = "a string";
 
 /// Methods that read a member of an object.
 impl<'a> Node<'a> {
@@ -27,7 +26,7 @@ impl<'a> Node<'a> {
         match self.member(key)? {
             None => Ok(None),
             Some(Json::String(text)) => Ok(Some(text)),
-            Some(other) => Err(self.child(key, other).mistyped(TEXT)),
+            Some(other) => Err(self.child(key, other).mistyped("a string")),
         }
     }
 
@@ -154,7 +153,7 @@ impl<'a> Node<'a> {
         match self.value() {
             Json::Null => Ok(""),
             Json::String(text) => Ok(text),
-            Json::Bool(_) | Json::Number(_) | Json::Array(_) | Json::Object(_) => Err(self.mistyped(TEXT)),
+            Json::Bool(_) | Json::Number(_) | Json::Array(_) | Json::Object(_) => Err(self.mistyped("a string")),
         }
     }
 

@@ -18,7 +18,7 @@ const IFLA_ALT_IFNAME: u16 = 53;
 /// # Errors
 /// If there is no such link, or another link has the name.
 pub fn add_alternative_name(link: &str, name: &str) -> Result<(), KernelError> {
-    let what = || format!("give {link} the name {name}");
+    let what = || format!("give {link} the alternative name {name}");
     let mut socket = Netlink::open(netlink::ROUTE).map_err(|error| KernelError::io(what(), &error))?;
     let mut batch = socket.batch();
     batch.message(RTM_NEWLINKPROP, flags::ACK | flags::CREATE | flags::EXCL, &header(0, 0, 0, 0));

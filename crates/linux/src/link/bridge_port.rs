@@ -102,14 +102,13 @@ fn parse_vlans(message: &Message<'_>, index: u32) -> Vec<PortVlan> {
 }
 
 /// Parses `BRIDGE_VLANDB_ENTRY`: one VLAN, or a range of VLANs with the same flags.
-fn parse_vlan_range(entry: &[u8]) -> impl Iterator<Item = PortVlan> {
+fn parse_vlan_range(entry: &[u8]) -> Vec<PortVlan> {
     let info = Attributes::inside(entry).find(BRIDGE_VLANDB_ENTRY_INFO).filter(|info| info.len() == 4);
-    let (bits, first) = info.map_or((0, 0), |info| (read_u16(info), read_u16(&info[2..])));
+    let Some(info) = info else { return Vec::new() };
+    let bits = read_u16(info);
+    let first = read_u16(&info[2..]);
     let last = Attributes::inside(entry).find(BRIDGE_VLANDB_ENTRY_RANGE).map_or(first, read_u16);
-    let vlan = move |id| PortVlan {
-        id,
-        pvid: bits & BRIDGE_VLAN_INFO_PVID != 0,
-        untagged: bits & BRIDGE_VLAN_INFO_UNTAGGED != 0,
-    };
-    info.map(|_| (first..=last).map(vlan)).into_iter().flatten()
+    let vlan =
+        |id| PortVlan { id, pvid: bits & BRIDGE_VLAN_INFO_PVID != 0, untagged: bits & BRIDGE_VLAN_INFO_UNTAGGED != 0 };
+    (first..=last).map(vlan).collect()
 }

@@ -159,11 +159,12 @@ impl LinkCache {
         }
 
         let payload = &bytes[NLMSG_HEADER..];
-        // Offset 4 has the message type in `struct nlmsghdr`, and the link index in `struct ifinfomsg`.
-        if [RTM_NEWLINK, RTM_DELLINK].contains(&read_u16(&bytes[4..])) {
+        let message_type = read_u16(&bytes[4..]);
+        if [RTM_NEWLINK, RTM_DELLINK].contains(&message_type) {
             // Invalidate the host's link with this index even if the notification has a netns ID. The ID usually means
             // another namespace, but the host's namespace may have an ID, too.
-            self.changed.insert(read_u32(&payload[4..]));
+            let link_index = read_u32(&payload[4..]);
+            self.changed.insert(link_index);
         } else {
             // A netns ID was assigned or freed; it is the first attribute (`NETNSA_NSID`). Drop its cached links,
             // because the kernel reuses IDs.

@@ -90,10 +90,8 @@ impl Drop for Injector {
     fn drop(&mut self) {
         // Delete the link explicitly, so that it is gone at once. Ignore errors: closing `self.file` deletes the link,
         // too, although a veth then disappears with a delay.
-        // The arguments of `header` are the family, the index, the flags and the mask of changed flags.
-        let header = header(0, self.index, 0, 0);
         let _ = send(&mut self.sockets, |batch| {
-            batch.message(libc::RTM_DELLINK, flags::ACK, &header);
+            super::message::delete(batch, self.index);
         });
     }
 }
@@ -165,7 +163,7 @@ fn bring_up(sockets: &mut Sockets, name: &str) -> Result<u32, KernelError> {
     let link = get(sockets, Netns::Host, &LinkName::Name(name.to_owned()))?;
     let index = link
         .ok_or_else(|| {
-            KernelError::other(OPERATION, format!("another program has deleted the temporary veth {name}; try again"))
+            KernelError::other(OPERATION, format!("another program has deleted the temporary link {name}; try again"))
         })?
         .index;
 

@@ -1,9 +1,9 @@
 //! Copies the GSO and GRO sizes (segmentation and receive offload) of the host's uplink (the link with the default
 //! route) to a new veth pair and its bridge.
 //!
-//! If a packet is larger than the GSO size of a link on its way, the kernel cuts it to the MTU, which costs three
-//! quarters of the throughput. Containers both send and receive, so this happens in one of the two directions unless
-//! all links have the same sizes.
+//! If a packet is larger than the GSO size of a link on its way, the kernel splits it into MTU-sized packets, which
+//! costs three quarters of the throughput. So the sizes must be equal: smaller sizes on the veth slow down the
+//! container's incoming traffic, and larger sizes its outgoing traffic.
 
 use model::{CreatedLink, KernelError, LinkName, Netns, is_shared_group};
 use netlink::{Batch, Message, flags, read_u32};

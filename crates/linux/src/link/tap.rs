@@ -24,6 +24,8 @@ struct InterfaceRequest {
 }
 
 /// A new tap. The kernel deletes it when this value is dropped, unless [`OpenTap::keep`] was called.
+///
+/// A tap with an SELinux context has no open file (`None`): `ip tuntap` has created it, and it is already persistent.
 pub(super) struct OpenTap(Option<File>);
 
 impl OpenTap {

@@ -60,10 +60,11 @@ pub(super) fn parse(data: Attributes<'_>) -> Vxlan {
 /// Whether a VXLAN device has other receive flags (`VXLAN_F_RCV_FLAGS`) than cnm's devices. The kernel then does not
 /// let them share a UDP port.
 pub(super) fn has_exclusive_port(data: Attributes<'_>) -> bool {
-    /// The netlink attributes that enable a receive flag with the value 1: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
+    /// The receive flags that are on if their attribute has the value 1: `IFLA_VXLAN_UDP_ZERO_CSUM6_RX`,
     /// `IFLA_VXLAN_REMCSUM_RX`, `IFLA_VXLAN_COLLECT_METADATA` and `IFLA_VXLAN_VNIFILTER`.
     const SWITCHES: [u16; 4] = [20, 22, 25, 30];
-    /// `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL` and `IFLA_VXLAN_GPE`, which have no value.
+    /// The receive flags that are on if their attribute is present: `IFLA_VXLAN_GBP`, `IFLA_VXLAN_REMCSUM_NOPARTIAL`
+    /// and `IFLA_VXLAN_GPE`.
     const FLAGS: [u16; 3] = [23, 24, 27];
     SWITCHES.into_iter().any(|kind| data.find(kind).is_some_and(|value| value == [1]))
         || FLAGS.into_iter().any(|kind| data.find(kind).is_some())

@@ -20,8 +20,9 @@ const TC_U32_TERMINAL: u8 = 1;
 const TC_ACT_STOLEN: u32 = 4;
 /// The priority of the filter that redirects packets to an ifb device.
 const REDIRECT_PRIORITY: u16 = 1;
-/// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. The kernel's default is a tenth
-/// of the rate, and causes a warning if it is too small or too large. So cnm clamps that value to these bounds.
+/// The bounds for `quantum`, the number of bytes that an HTB class may send at a time. By default, the kernel uses a
+/// tenth of the rate, and warns if the result is too small or too large. So cnm sets `quantum` itself: a tenth of the
+/// rate, within these bounds.
 const QUANTUM: std::ops::RangeInclusive<u32> = 1_514..=200_000;
 
 /// Appends the netlink message for a qdisc, class or filter change to `batch`. `link` is the interface index.

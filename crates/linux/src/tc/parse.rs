@@ -20,7 +20,7 @@ const TBF_LIMIT: usize = 24; // `tc_tbf_qopt.limit`
 const TBF_BUFFER: usize = 28; // `tc_tbf_qopt.buffer`
 const HTB_DEFAULT_CLASS: usize = 8; // `tc_htb_glob.defcls`
 const HTB_BUFFER: usize = 24; // `tc_htb_opt.buffer`
-const MIRRED_ACTION: usize = 20; // `tc_mirred.eaction`
+const MIRRED_EACTION: usize = 20; // `tc_mirred.eaction`
 const MIRRED_IFINDEX: usize = 24; // `tc_mirred.ifindex`
 
 /// A queueing discipline.
@@ -31,7 +31,7 @@ pub(super) struct Qdisc {
     /// The rate, queue size and burst of a `tbf`; `None` for other kinds.
     pub(super) bucket: Option<TokenBucket>,
     /// Minor number of the default class of an `htb`.
-    pub(super) default: Option<u16>,
+    pub(super) default_class: Option<u16>,
 }
 
 /// A filter of a queueing discipline.
@@ -80,12 +80,12 @@ pub(super) fn parse_qdisc(message: &Message<'_>) -> Option<Qdisc> {
     } else {
         None
     };
-    let default = if kind == "htb" {
+    let default_class = if kind == "htb" {
         options.find(TCA_HTB_INIT).map(|parameters| minor(field(parameters, HTB_DEFAULT_CLASS)))
     } else {
         None
     };
-    Some(Qdisc { kind, handle: field(message.payload, TCM_HANDLE), bucket, default })
+    Some(Qdisc { kind, handle: field(message.payload, TCM_HANDLE), bucket, default_class })
 }
 
 /// Parses a class of an `htb`.
@@ -102,8 +102,8 @@ pub(super) fn parse_class(message: &Message<'_>) -> Option<HtbClass> {
 /// Parses a filter.
 pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
     let (kind, options) = kind_and_options(message, RTM_NEWTFILTER)?;
-    // A filter dump also has an entry for each priority, with the handle 0, and for each u32 hash table, whose handle
-    // ends in 12 zero bits. Skip both.
+    // Skip the entries of the dump that are not filters. The kernel lists one for each priority, and one for each u32
+    // hash table. The lowest 12 bits of their handles are 0.
     if field(message.payload, TCM_HANDLE).trailing_zeros() >= 12 {
         return None;
     }
@@ -111,8 +111,8 @@ pub(super) fn parse_filter(message: &Message<'_>) -> Option<Filter> {
         return Some(Filter::Other);
     }
 
-    let Some(filter) = options.find(TCA_U32_SEL) else { return Some(Filter::Other) };
-    let keys: Vec<U32Key> = filter.get(U32_SELECTOR..).unwrap_or_default().chunks_exact(U32_KEY).map(key).collect();
+    let Some(selector) = options.find(TCA_U32_SEL) else { return Some(Filter::Other) };
+    let keys: Vec<U32Key> = selector.get(U32_SELECTOR..).unwrap_or_default().chunks_exact(U32_KEY).map(key).collect();
     if let Some(actions) = options.find(TCA_U32_ACT) {
         let matches_all = keys.iter().all(|key| key.mask == 0);
         if !matches_all {
@@ -142,7 +142,7 @@ fn parse_redirect(actions: &[u8]) -> Option<u32> {
     let action = Attributes::inside(Attributes::inside(actions).find(1)?);
     let parameters = Attributes::inside(action.find(TCA_ACT_OPTIONS)?).find(TCA_MIRRED_PARMS)?;
     let mirred = action.find(TCA_ACT_KIND).map(read_text).as_deref() == Some("mirred");
-    (mirred && field(parameters, MIRRED_ACTION) == TCA_EGRESS_REDIR).then(|| field(parameters, MIRRED_IFINDEX))
+    (mirred && field(parameters, MIRRED_EACTION) == TCA_EGRESS_REDIR).then(|| field(parameters, MIRRED_IFINDEX))
 }
 
 /// Returns the subnet that the keys of a u32 filter match, and whether it is compared with the source or the

@@ -31,10 +31,10 @@ pub(crate) fn qdiscs(sockets: &mut Sockets, link: u32) -> Result<Qdiscs, KernelE
 
 /// Describes the root queueing discipline of a link. [`RootQdisc::Other`] if it was not created by a plugin.
 fn root(sockets: &mut Sockets, link: u32, qdisc: Qdisc) -> Result<RootQdisc, KernelError> {
-    // Only a `tbf` has a `bucket`, and only an `htb` has a `default`: the class for packets that no filter selects.
+    // Only a `tbf` has a `bucket`, and only an `htb` has a `default_class`.
     match qdisc {
         Qdisc { bucket: Some(bucket), handle: ROOT_HANDLE, .. } => Ok(RootQdisc::Tbf(bucket)),
-        Qdisc { default: Some(default), handle: ROOT_HANDLE, .. } => {
+        Qdisc { default_class: Some(default), handle: ROOT_HANDLE, .. } => {
             let request = |batch: &mut Batch| batch.list(RTM_GETTCLASS, &header(link, 0, 0, 0));
             let mut classes = sockets.dump(Netns::Host, "list traffic classes", request, parse_class)?;
             classes.sort_by_key(|class| class.minor);
