@@ -61,11 +61,12 @@ impl Daemon<'_> {
     /// If the daemon does not start. The error contains the daemon's output.
     pub fn start(&self, mut is_ready: impl FnMut() -> bool) -> io::Result<()> {
         let program = std::path::absolute(self.program)?.into_os_string();
-        let direct: Vec<OsString> = [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
-        let in_unit = self.systemd_run().map(|prefix| [prefix, direct.clone()].concat());
+        let direct_command: Vec<OsString> =
+            [program].into_iter().chain(self.arguments.iter().map(Into::into)).collect();
+        let systemd_command = self.systemd_run().map(|prefix| [prefix, direct_command.clone()].concat());
 
         // Try `systemd-run` first. If it is missing or fails, start the daemon directly.
-        for command in in_unit.into_iter().chain([direct]) {
+        for command in systemd_command.into_iter().chain([direct_command]) {
             if wait_until_ready(self.spawn(&command)?, &mut is_ready)? {
                 return Ok(());
             }

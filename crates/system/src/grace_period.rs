@@ -36,7 +36,8 @@ pub fn enable_background_waits() {
 }
 
 /// Sends a message from a forked child, so that the child blocks in send(2) instead of the caller. Returns a pidfd that
-/// becomes readable when the child has exited, whether it has sent the message or not.
+/// becomes readable when the child has exited, whether it has sent the message or not. After `None`, the caller must
+/// send the message itself.
 ///
 /// The child closes all other descriptors first, so it holds no lock, and no pipe of the container runtime.
 #[must_use]
@@ -57,6 +58,7 @@ pub fn send_in_child(socket: BorrowedFd<'_>, message: &[u8]) -> Option<OwnedFd> 
 
         // The child must die with the parent. The parent's locks protect the change that the message requests, and they
         // are released when the parent exits.
+        // Moving the socket to descriptor 0 lets one close_range(2) close all other descriptors.
         if prepare_child(Some(parent)).is_ok()
             && libc::dup2(socket, 0) == 0
             && libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0) == 0
@@ -91,7 +93,8 @@ pub struct ParkedSocket {
 impl ParkedSocket {
     /// Keeps a second reference to `socket`, which a kernel thread closes after the result is dropped.
     ///
-    /// Close `socket` before dropping the result. Closing the last reference blocks for an RCU grace period.
+    /// Close `socket` before dropping the result. Otherwise `socket` may be the last reference, and closing it blocks
+    /// for an RCU grace period. Returns `None` if background waits are not enabled, or a system call fails.
     #[must_use]
     pub fn new(socket: BorrowedFd<'_>) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {

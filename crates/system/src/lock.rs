@@ -207,8 +207,8 @@ fn open(path: &str) -> Result<File, KernelError> {
         && let Ok(file) = fs::create_dir_all(FALLBACK_DIRECTORY).and_then(|()| options.open(&fallback_path))
     {
         eprintln!(
-            "warning: /run is read-only; the lock is {fallback_path}, which plugins that can write to /run do not see; make \
-             /run writable for the runtime, so that all plugins share one lock"
+            "warning: /run is read-only, so this process locks {fallback_path} instead of {path}; make /run \
+             writable for the runtime, so that all plugins share one lock"
         );
         return Ok(file);
     }

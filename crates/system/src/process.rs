@@ -52,7 +52,7 @@ pub fn is_root() -> bool {
 
 /// Replaces this process with a program (exec), which keeps the terminal. Returns only if exec fails.
 pub fn replace_process(program: impl AsRef<OsStr>, arguments: impl IntoIterator<Item = OsString>) -> io::Error {
-    #[expect(clippy::disallowed_methods, reason = "it is no child")]
+    #[expect(clippy::disallowed_methods, reason = "exec starts no child process")]
     Command::new(program).args(arguments).exec()
 }
 

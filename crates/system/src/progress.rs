@@ -74,13 +74,15 @@ pub fn show() -> Display {
     let (stop, stopped) = mpsc::channel();
     let write_lines = move || {
         let mut pause = DELAY;
+        let mut is_drawn = false;
         while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
             let describe = |Position { noun, step, steps }: &Position| format!("{noun} {step} of {steps}");
             write_line(&positions().iter().map(describe).collect::<Vec<_>>().join(", "));
+            is_drawn = true;
             pause = INTERVAL;
         }
-        // Erase the progress line if it was drawn at least once.
-        if pause == INTERVAL {
+        if is_drawn {
+            // Erase the progress line.
             write_line("");
         }
     };

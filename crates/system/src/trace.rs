@@ -25,6 +25,7 @@ impl Trace {
         if let Some(first) = changes.next() {
             eprintln!("{milliseconds:8.3} ms  {first}");
         }
+        // The remaining changes get a ditto mark in place of the duration.
         for change in changes {
             eprintln!("        \"     {change}");
         }
