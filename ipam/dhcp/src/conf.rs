@@ -64,7 +64,7 @@ impl DhcpConf {
             if value.len() > 255 {
                 return Err(entry.key_error(
                     "value",
-                    format!("value too long for option {number}: it has {} bytes, 255 are possible", value.len()),
+                    format!("value too long for option {number}: it has {} bytes, the limit is 255", value.len()),
                 ));
             }
             options.insert(number, value.as_bytes().to_vec());
@@ -81,7 +81,11 @@ impl DhcpConf {
         }
         // Request the subnet mask first, then the classless routes, then the other options by number. RFC 3442 requires
         // the classless routes before the routers.
-        wanted.sort_unstable_by_key(|&option| (option > SUBNET_MASK, option != CLASSLESS_ROUTES, option));
+        wanted.sort_unstable_by_key(|&option| match option {
+            SUBNET_MASK => (0, option),
+            CLASSLESS_ROUTES => (1, option),
+            _ => (2, option),
+        });
         wanted.dedup();
         if !wanted.is_empty() {
             options.insert(PARAMETER_REQUEST_LIST, wanted);

@@ -32,6 +32,8 @@ use crate::socket::{lock, log_file};
 const TICK: Duration = Duration::from_secs(1);
 /// How often the daemon checks for ended containers, and whether it can exit.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the daemon waits for a connected plugin to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of file descriptors that a worker thread needs for one lease.
 const FILES_PER_WORKER: rlim_t = 8;
 /// The maximum number of worker threads that renew leases.
@@ -147,14 +149,19 @@ impl Daemon {
         let mut due = self.leases.select(|renewal| {
             let has_ended = scan == Scan::Sweep && self.leases.settings.has_container_ended(&renewal.lease);
             // `i64::MIN` makes the lease of an ended container the most overdue.
-            let due = if has_ended { i64::MIN } else { renewal.due() };
-            (due <= now).then(|| (due, renewal.lease.attachment.clone()))
+            let due_at = if has_ended { i64::MIN } else { renewal.due() };
+            (due_at <= now).then(|| (due_at, renewal.lease.attachment.clone()))
         });
         due.sort_unstable();
 
         let mut queue = locked(&self.queue);
         let working = locked(&self.working).clone();
-        *queue = due.into_iter().rev().map(|(_, attachment)| attachment).filter(|due| !working.contains(due)).collect();
+        *queue = due
+            .into_iter()
+            .rev()
+            .map(|(_, attachment)| attachment)
+            .filter(|attachment| !working.contains(attachment))
+            .collect();
         let threads = queue.len().min(self.max_workers.saturating_sub(working.len()));
         drop(queue);
         for _ in 0..threads {
@@ -214,7 +221,7 @@ impl Daemon {
 
     fn answer(&self, stream: &UnixStream) {
         let mut line = String::new();
-        let timeout = Some(SWEEP_INTERVAL);
+        let timeout = Some(REQUEST_TIMEOUT);
         let read = stream.set_read_timeout(timeout).and_then(|()| BufReader::new(stream).read_line(&mut line));
         if read.is_err() || line.is_empty() {
             return;

@@ -20,7 +20,7 @@ use crate::socket::{leases_directory, lock, log_file};
 /// How long the plugin waits for the daemon's response. This is longer than the daemon's default DHCP timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// How often the plugin sends a request if the daemon closes the connection without a response.
+/// How many times the plugin sends a request if the daemon closes the connection without a response.
 const MAX_ATTEMPTS: usize = 3;
 
 /// The client through which the `dhcp` plugin sends requests to `dhcp daemon`.

@@ -58,6 +58,7 @@ impl Slot {
 /// The container's opened network namespace and the DHCP options of an ADD or REPAIR request.
 struct LeaseTarget {
     attachment: LeaseOwner,
+    /// The path of the network namespace.
     path: String,
     netns: File,
     inode: u64,
@@ -88,7 +89,10 @@ impl Leases {
         for lease in store::read_all(&leases.settings.socket) {
             let attachment = lease.attachment.clone();
             if leases.settings.has_container_ended(&lease) {
-                log::info(format!("the lease of {} is given up: its container has ended", lease.binding.address));
+                log::info(format!(
+                    "the lease of {} is not renewed any more: its container has ended",
+                    lease.binding.address
+                ));
                 let _ = store::remove(&leases.settings.socket, &attachment);
                 continue;
             }

@@ -22,7 +22,8 @@ pub(crate) enum DaemonRequest {
     Add(LeaseRequest),
     /// Checks that the lease is valid. The response has the key `address`.
     Check(LeaseOwner),
-    /// Requests a lost or ended lease again. The response has the key `address`.
+    /// Requests a lease again if it has expired, was refused, or is unknown to the daemon. The response has the key
+    /// `address`.
     Repair(RepairRequest),
     /// Releases a lease. The response is `{}`.
     Del(LeaseOwner),

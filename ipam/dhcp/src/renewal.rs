@@ -29,7 +29,8 @@ const MIN_RENEWAL_PAUSE: i64 = 60;
 pub(crate) struct Renewal {
     pub(crate) lease: Lease,
     /// The open network namespace. It keeps the interface alive, so that DHCPRELEASE can be sent after the container
-    /// has ended.
+    /// has ended. `None` if the daemon has not kept it open, for example to save file descriptors; it is then opened
+    /// for each use.
     netns: Option<Arc<File>>,
     /// When to contact a DHCP server next, in seconds since the boot.
     request_at: i64,

@@ -49,7 +49,7 @@ impl Transition<'_> {
         let mut tables: Vec<Option<u32>> = old.iter().map(|route| route.table).collect();
         tables.sort_unstable();
         tables.dedup();
-        // The old lease had no routes, so use the table that has the route to the old subnet.
+        // If the interface has no route from the old lease, use the table that has the route to the old subnet.
         if tables.is_empty() {
             let subnet = self.routes.iter().find(|route| is_subnet_route(route, self.from));
             tables.push(subnet.map_or(Some(TABLE_MAIN), |route| route.table));

@@ -56,6 +56,7 @@ impl Preferences {
     pub(crate) fn new(holders: &Holders, identity: &Identity) -> Self {
         let (mut earlier, avoided): (Vec<&Holder>, Vec<&Holder>) =
             holders.released.iter().partition(|holder| holder.identity.matches(identity));
+        // This stable sort puts the best match last, so the list is reversed below.
         earlier.sort_by_key(|holder| holder.identity.has_same_id(identity));
         Self {
             earlier: earlier.iter().rev().map(|holder| holder.address.into()).collect(),
@@ -177,8 +178,8 @@ fn reserve_requested<F: FileSystem>(
 
     let taken = |holder| Error::Taken { address: address.to_string(), set: set.to_string(), holder };
     // Refuse an address that the host or its router uses without a reservation.
-    if let Some(holder) = store.find_lan_user()(address.into())? {
-        return Err(taken(holder.to_owned()));
+    if let Some(lan_user) = store.find_lan_user(address)? {
+        return Err(taken(lan_user.to_owned()));
     }
     if !store.reserve(address, owner)? {
         return Err(taken(store.describe_reservation(address)));
@@ -219,7 +220,7 @@ fn reserve_first<F: FileSystem>(
 ) -> Result<Option<(Range, Address)>, Error> {
     for &address in addresses {
         if let Some(range) = set.assignable_range(address)
-            && store.find_lan_user()(address.into())?.is_none()
+            && store.find_lan_user(address)?.is_none()
             && store.reserve(address, owner)?
         {
             return Ok(Some((range, address)));
@@ -238,7 +239,7 @@ fn reserve_next<F: FileSystem>(
 ) -> Result<(Range, Address), Error> {
     let last = store.last_reserved(set_index);
     for _ in 0..ATTEMPTS {
-        let free = next_free(set, last.address(), store.find_lan_user(), |from, to| {
+        let free = next_free(set, last.address(), store.lan_user_finder(), |from, to| {
             let mut address = store.index.next_free(from, to)?;
             while avoided.contains(&address) {
                 address = store.index.next_free(Address(address.0.checked_add(1)?), to)?;

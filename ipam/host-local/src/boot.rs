@@ -19,6 +19,9 @@ const TIMESTAMP_TOLERANCE: i64 = 10_000_000_000;
 /// How many nanoseconds two calculations of the same boot time may differ, because NTP adjusts the clock.
 const BOOT_TIME_TOLERANCE: u64 = 1_000_000_000;
 
+/// The search for the oldest file of a tmpfs examines at most this many files.
+const MAX_TMPFS_FILES: usize = 4096;
+
 /// The last boot of this host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Boot {
@@ -95,7 +98,7 @@ fn oldest_ctime(directory: &Path) -> Option<i64> {
         return None;
     }
     let device = fs::metadata(directory).ok()?.dev();
-    let files = fs::read_dir(directory).ok()?.take(4096).filter_map(|entry| entry.ok()?.metadata().ok());
+    let files = fs::read_dir(directory).ok()?.take(MAX_TMPFS_FILES).filter_map(|entry| entry.ok()?.metadata().ok());
     // Skip the mount points of other file systems.
     files.filter(|file| file.dev() == device).map(|file| nanoseconds(file.ctime(), file.ctime_nsec())).min()
 }

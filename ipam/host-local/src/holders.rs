@@ -28,7 +28,7 @@ pub struct Identity {
     pub id: String,
     /// The container's name, or an empty string if it is unknown.
     pub name: String,
-    /// Whether the container has a restart policy, so that a starting dockerd may start it.
+    /// Whether the container has a restart policy. Docker may start such a container while dockerd itself is starting.
     pub has_restart_policy: bool,
 }
 
@@ -70,7 +70,8 @@ impl Identity {
 /// How a runtime has requested an address.
 ///
 /// Docker before version 29 does not say which container needs an address, so cnm's Docker driver may have to guess. A
-/// wrong guess gives one container's address to another, so the driver guesses only among `Anonymous` holders.
+/// wrong guess gives one container's address to another, so the driver considers only addresses whose last request was
+/// `Anonymous`, too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
     /// The runtime has identified the container.

@@ -245,25 +245,25 @@ fn read_page(files: &impl FileSystem, file: &File, number: u64) -> Option<Vec<En
     let mut bytes = [0; PAGE_SIZE];
     files.read_at(file, &mut bytes, number * PAGE_SIZE as u64).ok()?;
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
-    for (number, bytes) in page.as_flattened_mut().iter_mut().zip(bytes.as_chunks().0) {
-        *number = u128::from_le_bytes(*bytes);
+    for (word, bytes) in page.as_flattened_mut().iter_mut().zip(bytes.as_chunks().0) {
+        *word = u128::from_le_bytes(*bytes);
     }
-    let [entries @ .., last] = &page;
-    (last[1] == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
+    let [entries @ .., [_, saved_checksum]] = &page;
+    (*saved_checksum == checksum(entries)).then(|| entries.iter().filter(|[_, value]| *value != 0).copied().collect())
 }
 
 /// Writes the used entries of a page. Fails if they do not fit; the next process then builds a larger index.
 fn write_page(files: &impl FileSystem, file: &File, number: u64, entries: &[Entry]) -> io::Result<()> {
     let mut page = [[0; 2]; PAGE_SIZE / size_of::<Entry>()];
-    let [places @ .., last] = &mut page;
-    let mut places_left = places.iter_mut();
+    let [slots @ .., [_, saved_checksum]] = &mut page;
+    let mut free_slots = slots.iter_mut();
     for entry in entries.iter().filter(|[_, value]| *value != 0) {
-        *places_left.next().ok_or(io::ErrorKind::StorageFull)? = *entry;
+        *free_slots.next().ok_or(io::ErrorKind::StorageFull)? = *entry;
     }
-    last[1] = checksum(places);
+    *saved_checksum = checksum(slots);
     let mut bytes = [0; PAGE_SIZE];
-    for (bytes, number) in bytes.as_chunks_mut().0.iter_mut().zip(page.as_flattened()) {
-        *bytes = number.to_le_bytes();
+    for (bytes, word) in bytes.as_chunks_mut().0.iter_mut().zip(page.as_flattened()) {
+        *bytes = word.to_le_bytes();
     }
     files.write_at(file, &bytes, number * PAGE_SIZE as u64)
 }

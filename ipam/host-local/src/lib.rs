@@ -46,13 +46,13 @@ use crate::store::{Paths, Store};
 /// the key `dataDir`.
 pub fn delete_network(data_dir: Option<&str>, network: &str) -> Result<(), Error> {
     let Some(paths) = Paths::new(Path::new(data_dir.unwrap_or(DATA_DIR)), network) else { return Ok(()) };
-    let delete = |path: &Path, result: io::Result<()>| match result {
+    let ignore_missing = |path: &Path, result: io::Result<()>| match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("delete", path, error)),
         _ => Ok(()),
     };
-    delete(&paths.holders, fs::remove_file(&paths.holders))?;
-    delete(&paths.index, fs::remove_file(&paths.index))?;
-    delete(&paths.directory, fs::remove_dir_all(&paths.directory))
+    ignore_missing(&paths.holders, fs::remove_file(&paths.holders))?;
+    ignore_missing(&paths.index, fs::remove_file(&paths.index))?;
+    ignore_missing(&paths.directory, fs::remove_dir_all(&paths.directory))
 }
 
 /// Returns the id of the container that has reserved `address` in a network, or `None` if the address is free or

@@ -19,7 +19,7 @@ use crate::store::{FindLanUser, Store};
 /// time between two such scans, in nanoseconds.
 const REREAD_INTERVAL: u64 = 60_000_000_000;
 
-/// How often a call takes the lock if another program keeps deleting the lock file.
+/// The maximum number of attempts to lock a network. An attempt fails if another program deletes the lock file.
 const MAX_LOCK_ATTEMPTS: usize = 100;
 
 /// The addresses that are reserved for one container interface.
@@ -149,7 +149,8 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
             // If the index (the cache) contradicts a reservation file or is damaged, rebuild it once and retry. A
             // contradiction arises when another program overwrites a file: that leaves the directory's modification
             // time unchanged, so the index still looks valid.
-            if self.index.is_rebuilt() || !(contradicts_index || self.index.is_damaged) {
+            let is_index_reliable = !contradicts_index && !self.index.is_damaged;
+            if is_index_reliable || self.index.is_rebuilt() {
                 return Ok(owned);
             }
             self.rebuild_index()?;
@@ -157,8 +158,13 @@ impl<'a, F: FileSystem> LockedStore<'a, F> {
     }
 
     /// Returns the function that detects addresses that are in use without a reservation.
-    pub(crate) fn find_lan_user(&self) -> FindLanUser {
+    pub(crate) fn lan_user_finder(&self) -> FindLanUser {
         self.store.find_lan_user
+    }
+
+    /// Returns the machine that uses `address` without a reservation, such as `the host`. `None` if none is known.
+    pub(crate) fn find_lan_user(&self, address: Address) -> Result<Option<&'static str>, cni::Error> {
+        (self.store.find_lan_user)(address.into())
     }
 
     /// Describes who has reserved an address, for an error message.

@@ -94,7 +94,7 @@ impl Range {
     }
 
     /// Returns the role that keeps `address` from being assigned: it is the gateway, or it lies outside the range and
-    /// is the subnet's network or broadcast address.
+    /// is the subnet's network or broadcast address. `None` if the address has no such role.
     pub(crate) fn purpose(&self, address: Address) -> Option<&'static str> {
         match IpAddr::from(address) {
             _ if address == self.gateway => Some("gateway"),

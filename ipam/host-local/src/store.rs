@@ -122,9 +122,11 @@ impl<F: FileSystem> Store<F> {
         let mut errors = Vec::new();
         let mut oldest = i64::MAX;
 
+        // `visit` returns the file's content if the address stays reserved, and `None` if the address is free.
         let mut visit = |address| {
             let Some((content, file)) = self.open(address)? else { return Ok(None) };
             let stat = file.and_then(|file| self.files.stat_file(&file).ok());
+            // A file whose modification time is unknown must not count as old.
             let modified = stat.map_or(i64::MAX, |stat| stat.modified);
             let reservation = Reservation::parse(&content);
             if !keep(reservation, modified) {
