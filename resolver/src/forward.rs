@@ -25,13 +25,13 @@ const NEXT_SERVER_DELAY: Duration = Duration::from_secs(1);
 /// earlier server may belong to a VPN, and know more names. Docker waits equally long.
 const PREFERRED_SERVER_WAIT: Duration = Duration::from_secs(4);
 /// The minimum time that each query waits for an unresponsive server before it accepts NXDOMAIN from a later server.
-/// The unresponsive server may have timed out only for one name, and still answer this query.
+/// A server counts as unresponsive after a single unanswered query, so it may well answer queries for other names.
 const MIN_PREFERRED_SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// A future that sends a query to one upstream server when it is first polled, and returns the response.
 pub(crate) type Exchange = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>>>>;
 
-/// How an upstream server has responded to earlier queries.
+/// How an upstream server has responded to earlier queries from one network namespace: a container's or the host's.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The time of the first query after the server's last response. The server counts as unresponsive since then.

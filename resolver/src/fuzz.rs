@@ -28,8 +28,9 @@ thread_local! {
         // Each line is `ID IPV4 IPV6 NAMES`. `@HOST/` marks a remote container. A local container's last name is the
         // hash that identifies its attachment, here `tag`.
         let remote = (0..100).map(|number| format!("@192.0.2.2/c{number} 10.1.3.{number} fd00::{number} a\n"));
-        // The first argument holds the previous lines: there are none.
-        network.replace_containers("", &("c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>()));
+        let old_lines = "";
+        let new_lines = "c0 10.1.0.2 fd00::2 web,web.lan,a.b,tag\n".to_owned() + &remote.collect::<String>();
+        network.replace_containers(old_lines, &new_lines);
         Rc::new(network)
     };
 }

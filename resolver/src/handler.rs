@@ -183,10 +183,10 @@ impl Handler {
         Reply::Forward(Forwarding { attempts: attempts.collect(), query, name_exists: false, _permit: None })
     }
 
-    /// Chooses the upstream servers for a query: the servers of the first network that lists any in `forward`, or else
-    /// the servers in the host's `resolv.conf`.
+    /// Chooses the upstream servers for a query: the servers of the first network that configures any, or else the
+    /// servers in the host's `resolv.conf`.
     ///
-    /// A sandbox's handler normally queries the servers in `forward` from inside the sandbox. Other queries are sent
+    /// A sandbox's handler normally queries a network's own servers from inside the sandbox. Other queries are sent
     /// from the host. If all of a container's networks are internal, the host queries only servers on the network's
     /// gateway addresses, so that it leaks no query to other machines.
     fn attempts(
@@ -198,9 +198,9 @@ impl Handler {
         let is_internal_only = networks.iter().all(|network| network.internal);
         // Use an internal network's upstream servers only if all of the container's networks are internal.
         let mut usable = networks.iter().filter(|network| !network.internal || is_internal_only);
-        let forwarding_network = usable.find(|network| !network.forward.is_empty());
+        let forwarding_network = usable.find(|network| !network.upstream_servers.is_empty());
         let servers = match forwarding_network {
-            Some(network) => network.forward.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).collect(),
+            Some(network) => network.upstream_servers.iter().map(|ip| SocketAddr::new(*ip, DNS_PORT)).collect(),
             None => self.upstream.host_servers(),
         };
 
@@ -213,7 +213,7 @@ impl Handler {
             // could fail: a macvlan container cannot reach its host, and queries to a gateway address are redirected
             // back to this resolver.
             let is_gateway = forwarding_network.is_some_and(|network| network.gateways.contains(&server.ip()));
-            let runs_on_host = || is_gateway || !is_internal_only && linux::is_own_address(server.ip()) == Ok(true);
+            let runs_on_host = || is_gateway || (!is_internal_only && linux::is_own_address(server.ip()) == Ok(true));
             if forwarding_network.is_some() && self.location == SocketLocation::Sandbox && !runs_on_host() {
                 let health = self.health.get(server);
                 attempts.push(attempt(Origin::Sandbox(listening_socket.clone()), Rc::clone(&health)));

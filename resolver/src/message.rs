@@ -74,7 +74,7 @@ impl Rcode {
 
     /// Reads the RCODE from the header of a response.
     pub(crate) fn of(response: &[u8]) -> Self {
-        Self(response.get(3).map_or(Self::FORMERR.0, |flags| flags & RCODE_MASK))
+        Self(response.get(FLAGS + 1).map_or(Self::FORMERR.0, |flags| flags & RCODE_MASK))
     }
 
     /// Whether the code reports a failure of the server, so that another server should be tried.
@@ -115,7 +115,8 @@ struct Edns {
 pub(crate) struct Query {
     message: Vec<u8>,
     pub(crate) transport: Transport,
-    /// The queried name in lower case, without the final dot. Bytes that cannot occur in a container's name become `?`.
+    /// The queried name in lower case, without the final dot. Inside a label, a dot or any byte that is not a visible
+    /// ASCII character becomes `?`.
     pub(crate) name: String,
     /// The record type.
     pub(crate) kind: u16,
@@ -219,7 +220,8 @@ impl Query {
         response[ANCOUNT..NSCOUNT].copy_from_slice(&count.to_be_bytes());
 
         if let Some(edns) = self.edns {
-            // Append an OPT record as the only additional record. It carries the upper bits of the RCODE.
+            // Append an OPT record as the only additional record. Its fields are: root name, type, UDP size, upper bits
+            // of the RCODE, version, flags (two bytes), data length (two bytes).
             response[ARCOUNT + 1] = 1;
             response.push(0);
             response.extend([OPT.to_be_bytes(), EDNS_UDP_SIZE.to_be_bytes()].as_flattened());

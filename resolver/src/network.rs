@@ -27,7 +27,7 @@ pub(crate) struct NetworkIndex {
     /// The gateways: the host's addresses in the network.
     pub(crate) gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
-    pub(crate) forward: Vec<IpAddr>,
+    pub(crate) upstream_servers: Vec<IpAddr>,
     /// The addresses of each name, sorted. While a container moves to another host, its address is listed twice.
     names: HashMap<String, Vec<Address>>,
     /// The index for reverse lookups: maps an IP address to the location and PTR name of its container. If several
@@ -146,7 +146,7 @@ impl NetworkIndex {
 
     /// Whether the network configures upstream DNS servers, and all of them are the network's own gateway addresses.
     pub(crate) fn forwards_only_to_gateways(&self) -> bool {
-        !self.forward.is_empty() && self.forward.iter().all(|server| self.gateways.contains(server))
+        !self.upstream_servers.is_empty() && self.upstream_servers.iter().all(|server| self.gateways.contains(server))
     }
 
     /// Whether a name is a subdomain of the network's domain. No upstream server knows such names.

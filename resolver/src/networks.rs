@@ -160,8 +160,8 @@ impl WatchedNetwork {
         let domain = directory.read_domain(name).or_else(|| NetworkFile::parse(&text).domain_of_earlier_release());
 
         let network = Rc::make_mut(&mut self.network);
-        network.gateways = settings.servers;
-        network.forward = settings.forward;
+        network.gateways = settings.gateways;
+        network.upstream_servers = settings.upstream_servers;
         network.internal = internal;
         network.domain = domain.filter(|domain| !domain.is_empty());
         network.replace_containers(&self.local.lines, lines);

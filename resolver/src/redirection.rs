@@ -61,10 +61,12 @@ pub(crate) struct Installed {
 }
 
 impl Redirection {
+    /// Returns the address at which the sandbox's processes query this resolver.
     fn resolver(&self) -> IpAddr {
         if self.has_foreign_resolver { ALTERNATIVE_ADDRESS } else { RESOLVER_ADDRESS }.into()
     }
 
+    /// Returns all destination addresses whose queries are redirected.
     fn addresses(&self) -> BTreeSet<IpAddr> {
         self.gateways.iter().copied().chain([self.resolver()]).collect()
     }

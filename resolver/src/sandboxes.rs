@@ -90,7 +90,7 @@ impl Sandboxes {
     }
 
     /// Calls [`Self::update_all`] if the directory `networks` or `sandboxes` in `/run/cnm-dns` has changed since the
-    /// last call. This must be cheap, because CNI's GC triggers it once per network.
+    /// last call. This must be cheap, because CNI's GC triggers it once per network. Returns the error messages.
     pub(crate) fn catch_up(&mut self) -> Vec<String> {
         // Do not trust a very recent modification time, because a further change could get the same time.
         let settled = |path: PathBuf| FileVersion::of(&path).filter(|version| version.is_settled());
@@ -144,6 +144,7 @@ impl Sandboxes {
         let Some(file) = file else { return Ok(()) };
         self.attachments.insert(tag.to_owned(), file.clone());
         self.update_sandbox(&file, plugin_pid)?;
+        // Deleting stale files needs the DNS lock, which the requesting plugin holds.
         if plugin_pid.is_some() { self.remove_earlier_attachments(&file) } else { Ok(()) }
     }
 
@@ -189,8 +190,8 @@ impl Sandboxes {
             has_foreign_resolver: self.has_foreign_resolver(file, &path)?,
             gateways: self.networks.get_all(&networks).iter().flat_map(|network| network.gateways.clone()).collect(),
         };
-        // If the resolver already has sockets in the sandbox, keep them. Otherwise try to open them below: another DNS
-        // server that has occupied 127.0.0.11 may have exited by now.
+        // If the resolver already has sockets in the sandbox, keep them. A served sandbox has no sockets if another DNS
+        // server was using 127.0.0.11. That server may have exited, so the code below tries again to open them.
         if let Some(sandbox) = self.served.get_mut(&file.inode).filter(|sandbox| !sandbox.listeners.is_empty()) {
             sandbox.handler.set_networks(networks);
             // Install the DNS redirection rules even if nothing has changed, so that `cnm repair` restores rules that

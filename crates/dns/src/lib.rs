@@ -81,10 +81,10 @@ impl DnsServer for HostDns {
         if let Some(path) = &self.sandbox {
             let sandbox = SandboxFile::new(path, self.netns_cookie, file_name(name));
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
-            // Keep the path that ADD has saved if it leads to the same namespace. A repair may pass `/proc/PID/ns/net`,
-            // which becomes invalid if that process exits before the container.
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.prefers_saved_path => saved,
+                // Keep the path that ADD has saved if it leads to the same namespace. A repair may pass
+                // `/proc/PID/ns/net`, which becomes invalid if that process exits before the container.
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
@@ -161,8 +161,8 @@ pub fn follow_lease(
 
     let mut new = old.clone();
     new.file.set_ipv4(owner, address);
-    if old.file.forward == old_servers {
-        new.file.forward = new_servers.to_vec();
+    if old.file.upstream_servers == old_servers {
+        new.file.upstream_servers = new_servers.to_vec();
     }
     if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
 }
@@ -194,7 +194,7 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
     let mut gateways = Vec::new();
     for name in directory.list_networks()? {
         if let Some(network) = directory.read(&name)? {
-            gateways.extend(network.file.servers);
+            gateways.extend(network.file.gateways);
         }
     }
     Ok(gateways)

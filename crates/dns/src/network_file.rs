@@ -5,7 +5,7 @@
 //! optional, and replace the host's DNS servers. Each other line is a container: `ID IPV4 IPV6 NAMES`. Commas separate
 //! the values of a field.
 //!
-//! In a local container's line, the last item of `NAMES` is not a DNS name. It is the attachment's tag: a hash of the
+//! In a local container's line, the last item of `NAMES` is not a DNS name. It is the *endpoint hash*: a hash of the
 //! container id and the interface name, by which DEL finds the line.
 //!
 //! The `ID` of a container on another host is `@TUNNEL_ADDRESS/CONTAINER_ID`, optionally followed by `+` and the
@@ -94,11 +94,11 @@ impl Container {
         let v6 = fields.next().unwrap_or_default();
         let names = fields.next().unwrap_or_default();
 
-        // A local container's list of names ends with a hash that identifies the attachment (its tag). The tag is not a
-        // DNS name, so omit it.
+        // A local container's list of names ends with a hash that identifies the attachment. The hash is not a DNS
+        // name, so omit it.
         let is_name = |name: &&str| {
-            let is_tag = is_local && *name == tag_of(line);
-            !name.is_empty() && !is_tag
+            let is_hash = is_local && *name == endpoint_hash(line);
+            !name.is_empty() && !is_hash
         };
         Self {
             addresses: parse_addresses(v4).chain(parse_addresses(v6)).collect(),
@@ -113,9 +113,9 @@ impl Container {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkFile {
     /// The host's addresses in the network (the gateways). The resolver listens on them.
-    pub servers: BTreeSet<IpAddr>,
+    pub gateways: BTreeSet<IpAddr>,
     /// The network's upstream servers. If the list is empty, the host's DNS servers are used.
-    pub forward: Vec<IpAddr>,
+    pub upstream_servers: Vec<IpAddr>,
     /// The lines of containers on this host.
     local: Vec<String>,
     /// The lines of containers on other hosts.
@@ -131,9 +131,14 @@ impl NetworkFile {
     pub fn parse(text: &str) -> Self {
         let mut lines = text.lines();
         let first = lines.next().unwrap_or_default();
-        let (servers, forward) = first.split_once(' ').unwrap_or((first, ""));
+        let (gateways, upstream_servers) = first.split_once(' ').unwrap_or((first, ""));
         let (remote, local) = lines.map(str::to_owned).partition(|line| line.starts_with(REMOTE_PREFIX));
-        Self { servers: parse_addresses(servers).collect(), forward: parse_addresses(forward).collect(), local, remote }
+        Self {
+            gateways: parse_addresses(gateways).collect(),
+            upstream_servers: parse_addresses(upstream_servers).collect(),
+            local,
+            remote,
+        }
     }
 
     /// Returns the network's local and remote containers.
@@ -157,17 +162,17 @@ impl NetworkFile {
     /// Adds an attachment's entry, and replaces its previous entry.
     pub(crate) fn set(&mut self, entry: &DnsEntry) {
         self.remove(&entry.owner, &entry.addresses);
-        self.servers.extend(&entry.servers);
+        self.gateways.extend(&entry.servers);
         if let Some(forward) = &entry.forward {
-            self.forward.clone_from(forward);
+            self.upstream_servers.clone_from(forward);
         }
         self.local.push(local_line(entry));
     }
 
     /// Replaces the IPv4 address in the entry of an attachment.
     pub(crate) fn set_ipv4(&mut self, owner: &Owner, address: Ipv4Addr) {
-        let tag = owner.tag().endpoint;
-        for line in self.local.iter_mut().filter(|line| tag_of(line) == tag) {
+        let hash = owner.tag().endpoint;
+        for line in self.local.iter_mut().filter(|line| endpoint_hash(line) == hash) {
             if let [id, _, rest] = line.splitn(3, ' ').collect::<Vec<_>>()[..] {
                 *line = format!("{id} {address} {rest}");
             }
@@ -177,42 +182,45 @@ impl NetworkFile {
     /// Whether the file has the entry's addresses, names, gateways and upstream servers.
     pub(crate) fn contains(&self, entry: &DnsEntry) -> bool {
         let expected = local_line(entry);
-        let tag = entry.owner.tag().endpoint;
+        let hash = entry.owner.tag().endpoint;
         // Compare only the start of the stored line, because further DNS names may follow the expected names. For
         // example, ADD stores a Nomad container's job name, but CHECK does not expect that name.
-        let start = expected.strip_suffix(&tag).unwrap_or(&expected);
-        let is_same = |line: &String| line.starts_with(start) && tag_of(line) == tag;
-        entry.servers.iter().all(|server| self.servers.contains(server))
-            && entry.forward.as_ref().is_none_or(|forward| *forward == self.forward)
+        let start = expected.strip_suffix(&hash).unwrap_or(&expected);
+        let is_same = |line: &String| line.starts_with(start) && endpoint_hash(line) == hash;
+        entry.servers.iter().all(|gateway| self.gateways.contains(gateway))
+            && entry.forward.as_ref().is_none_or(|forward| *forward == self.upstream_servers)
             && self.local.iter().any(is_same)
     }
 
     /// Whether an attachment has an entry.
     pub(crate) fn has_attachment(&self, owner: &Owner) -> bool {
-        let tag = owner.tag().endpoint;
-        self.local.iter().any(|line| tag_of(line) == tag)
+        let hash = owner.tag().endpoint;
+        self.local.iter().any(|line| endpoint_hash(line) == hash)
     }
 
     /// Removes an attachment's line. A line that was imported from podman's own `dnsname` plugin names no attachment,
     /// so it is found by the container's `addresses`.
     pub(crate) fn remove(&mut self, owner: &Owner, addresses: &[IpAddr]) {
-        let tag = owner.tag().endpoint;
+        let hash = owner.tag().endpoint;
         let has_address = |line: &str| {
             let address_fields = line.split(' ').skip(1).take(2);
             address_fields.filter_map(|ip| ip.parse().ok()).any(|ip| addresses.contains(&ip))
         };
-        self.local.retain(|line| tag_of(line) != tag && !(tag_of(line) == IMPORTED_ID && has_address(line)));
+        self.local.retain(|line| match endpoint_hash(line) {
+            IMPORTED_ID => !has_address(line),
+            stored_hash => stored_hash != hash,
+        });
     }
 
     /// Removes the entries of all attachments except the `valid` ones.
     pub(crate) fn retain(&mut self, valid: &[Owner]) {
-        let mut tags: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
+        let mut hashes: BTreeSet<String> = valid.iter().map(|owner| owner.tag().endpoint).collect();
         if !valid.is_empty() {
             // Keep the entries that were imported from podman's `dnsname`. They do not say which attachment they belong
             // to, so any valid attachment may still need them.
-            tags.insert(IMPORTED_ID.to_owned());
+            hashes.insert(IMPORTED_ID.to_owned());
         }
-        self.local.retain(|line| tags.contains(tag_of(line)));
+        self.local.retain(|line| hashes.contains(endpoint_hash(line)));
     }
 
     /// Whether no container on this host has an entry.
@@ -231,20 +239,20 @@ impl NetworkFile {
 
 impl fmt::Display for NetworkFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let separator = if self.forward.is_empty() { "" } else { " " };
-        writeln!(f, "{}{separator}{}", join(&self.servers), join(&self.forward))?;
+        let separator = if self.upstream_servers.is_empty() { "" } else { " " };
+        writeln!(f, "{}{separator}{}", join(&self.gateways), join(&self.upstream_servers))?;
         self.local.iter().chain(&self.remote).try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 
-/// Returns the tag in a local container's line: the hash that identifies the attachment, stored as the last name.
-fn tag_of(line: &str) -> &str {
+/// Returns the hash of the container id and the interface name, which a local container's line has as its last name.
+fn endpoint_hash(line: &str) -> &str {
     line.rsplit([',', ' ']).next().unwrap_or_default()
 }
 
 fn local_line(entry: &DnsEntry) -> String {
-    let tag = entry.owner.tag().endpoint;
-    let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([tag.as_str()]).collect();
+    let hash = entry.owner.tag().endpoint;
+    let names: Vec<&str> = entry.names.iter().map(String::as_str).chain([hash.as_str()]).collect();
     line(&entry.owner.container, &entry.addresses, &names)
 }
 

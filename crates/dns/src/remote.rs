@@ -23,8 +23,8 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Writes `entries` as a network's remote containers. `keeps_old_entries` gets each host's tunnel address, and
-    /// returns whether that host's old entries stay as well.
+    /// Replaces a network's remote containers with `entries`. If `keeps_old_entries` returns true for a host's tunnel
+    /// address, that host's old entries are merged with its new entries instead.
     pub fn set_remote(
         &self,
         network: &str,

@@ -7,7 +7,8 @@
 //! A request is a line of text. The response is `ok` or an error message.
 //! - `update TAG`: opens the attachment's DNS sockets, or closes them if its file is gone. Without a tag, updates all
 //!   sandboxes. The resolver exits if no container is left.
-//! - `catch-up`: like `update`, if `networks` or `sandboxes` in `/run/cnm-dns` has changed since the last `catch-up`.
+//! - `catch-up`: like `update`, but only if the directory `/run/cnm-dns/networks` or `/run/cnm-dns/sandboxes` has
+//!   changed since the last `catch-up`.
 //! - `add TAG`: like `update TAG`.
 //! - `check TAG`: checks that the DNS sockets are open, and that queries reach them. The resolver can also answer
 //!   at a network's gateway address; `check` without a tag checks only these addresses.
