@@ -1,4 +1,5 @@
-//! `setup` and `teardown`: connects a container to a network, and disconnects it.
+//! The subcommands `setup` and `teardown`, which connect a container to a network and disconnect it. netavark, podman's
+//! network backend, runs them.
 
 use cni::{AddResult, Code, Error};
 use libcni::cache::{Attachment, Object};

@@ -18,7 +18,7 @@ pub struct Limiter {
     pub(crate) ingress: Option<RateLimit>,
     /// Limit for traffic from the container.
     pub(crate) egress: Option<RateLimit>,
-    /// The subnets to which the limits apply.
+    /// Which traffic is limited: all of it, or the part that `shapedSubnets` or `unshapedSubnets` selects.
     pub(crate) limited: LimitedTraffic,
 }
 
@@ -39,7 +39,8 @@ pub(crate) fn parse(request: &Request) -> Result<Limiter, Error> {
     })
 }
 
-/// Returns `conf` if it has any of `keys`, else `runtime`.
+/// Returns the JSON object from which `keys` are read: the plugin's configuration if it has any of them, else
+/// `runtimeConfig.bandwidth` (`runtime`) if that exists.
 fn select_source<'n, 'a>(
     conf: &'n Node<'a>,
     runtime: Option<&'n Node<'a>>,

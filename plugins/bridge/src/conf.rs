@@ -15,6 +15,8 @@ use model::{Backend, Context, Family, Inbound, Mac, VlanRange};
 const MAC_SOURCES: &[MacSource] = &[MacSource::Arguments, MacSource::ArgsCni, MacSource::RuntimeConfig];
 /// VLAN ids that a bridge port can have. 0 and 4095 are reserved (IEEE 802.1Q).
 const VLAN_IDS: std::ops::RangeInclusive<i64> = 1..=4094;
+/// The VLAN that the kernel gives to a new bridge port.
+const DEFAULT_VLAN: u16 = 1;
 
 /// The gateway modes of Docker (`com.docker.network.bridge.gateway_mode_ipv4`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +36,7 @@ pub(crate) enum GatewayMode {
 pub enum OtherHosts {
     /// The network is only on this host.
     None,
-    /// Other hosts learn the MAC address from the endpoint's frames, so ADD announces the endpoint's addresses.
+    /// Other hosts learn the MAC address from the container's frames, so ADD sends gratuitous ARP.
     Learn,
     /// A control plane, such as `overlay-agent`, advertises a container's MAC address to the other hosts.
     ///
@@ -94,11 +96,11 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Parses and checks a configuration.
+    /// Parses and checks a configuration. `default_bridge` is the bridge's name if the key `bridge` is not set.
     ///
     /// # Errors
     /// As [`Driver::parse`](model::Driver::parse).
-    pub fn named(request: &Request, context: &Context<'_>, default_bridge: &str) -> Result<Self, Error> {
+    pub fn of_request(request: &Request, context: &Context<'_>, default_bridge: &str) -> Result<Self, Error> {
         let conf = request.conf();
         let default_route = conf.flag("isDefaultGateway")?;
         let vlan = conf.integer("vlan")?.unwrap_or(0);
@@ -313,7 +315,7 @@ fn parse_vlans(conf: &Node<'_>, vlan: u16) -> Result<Vec<VlanRange>, Error> {
     }
 
     if vlan != 0 || !vlans.is_empty() {
-        let untagged = vlan.max(1);
+        let untagged = if vlan == 0 { DEFAULT_VLAN } else { vlan };
         vlans.push(VlanRange { first: untagged, last: untagged, native: true });
     }
     Ok(vlans)

@@ -69,7 +69,7 @@ preserveDefaultVlan, ipam, dns; and beyond the reference plugin:
     ];
 
     fn parse(request: &Request, context: &Context<'_>) -> Result<Self, Error> {
-        Self::named(request, context, DEFAULT_BRIDGE)
+        Self::of_request(request, context, DEFAULT_BRIDGE)
     }
 
     fn ipam(&self) -> Option<&str> {

@@ -99,8 +99,8 @@ fn with_domain(mut names: Vec<String>, domain: Option<&str>) -> Vec<String> {
 /// Returns the additional DNS names of a Nomad allocation: its job, `JOB-GROUP` like Nomad's own services, and its
 /// short id.
 fn nomad_names(request: &Request) -> Result<Vec<String>, Error> {
-    // This list is no filter: the result also has the `NOMAD_*` keys. The list names the keys that `CNI_ARGS` may
-    // contain without `IgnoreUnknown=1`.
+    // `cni_args` returns all keys of `CNI_ARGS`, including `NOMAD_*`. Its argument lists the keys that are allowed
+    // without `IgnoreUnknown=1`.
     let arguments = request.cni_args(&["IP", "MAC", "K8S_POD_NAME"])?;
     let [Some(job), Some(group), Some(id)] =
         ["NOMAD_JOB_ID", "NOMAD_GROUP_NAME", "NOMAD_ALLOC_ID"].map(|key| arguments.get(key))

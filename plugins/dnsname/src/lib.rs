@@ -43,21 +43,21 @@ in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the
     }
 
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
-        let servers = gateways_on_host(&previous, owner, host)?;
+        let gateways = gateways_on_host(&previous, owner, host)?;
         let internal = match self.internal {
             Some(internal) => internal,
-            None => is_internal(&previous, owner, &servers, host)?,
+            None => is_internal(&previous, owner, &gateways, host)?,
         };
 
         let mut result = previous;
         // The resolver also listens at this host's gateway addresses. List them as name servers, too: a container in a
         // VM (Kata Containers) has its own loopback device and cannot reach the resolver at 127.0.0.11.
-        let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&servers).map(IpAddr::to_string).collect();
-        let upstream = std::mem::replace(&mut result.dns.nameservers, nameservers);
+        let nameservers: Vec<String> = std::iter::once(&RESOLVER).chain(&gateways).map(IpAddr::to_string).collect();
+        let previous_nameservers = std::mem::replace(&mut result.dns.nameservers, nameservers);
         // The name servers in prevResult are the upstream servers only in the first ADD. Later calls get a result in
         // which this plugin has already replaced them with 127.0.0.11 and the gateways.
-        let knows_upstream = self.is_add && !upstream.contains(&RESOLVER.to_string());
-        let upstream = upstream.iter().filter_map(|server| server.parse().ok());
+        let knows_upstream = self.is_add && !previous_nameservers.contains(&RESOLVER.to_string());
+        let upstream = previous_nameservers.iter().filter_map(|server| server.parse().ok());
 
         let entry = DnsEntry {
             owner: owner.clone(),
@@ -66,7 +66,7 @@ in runtimeConfig: then cnm-resolver answers at 169.254.53.53 instead, and at the
             addresses: result.ips.iter().map(|ip| ip.address.addr()).collect(),
             // `None` keeps the upstream servers that the first ADD has saved.
             forward: knows_upstream.then(|| upstream.collect()),
-            servers,
+            servers: gateways,
             internal,
             gateway_only: self.gateway_only,
         };

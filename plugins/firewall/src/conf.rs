@@ -87,7 +87,9 @@ fn parse_admin_chain<'a>(conf: &Node<'a>) -> Result<Option<&'a str>, Error> {
     let is_invalid = |character: char| !character.is_ascii_graphic() || matches!(character, '"' | '\'' | '\\');
     if name.len() > MAX_CHAIN_NAME || name.starts_with(['-', '!']) || name.contains(is_invalid) {
         let what = format!("expected the name of an iptables chain: at most {MAX_CHAIN_NAME} printable characters");
-        return Err(conf.invalid_value("iptablesAdminChainName", what));
+        return Err(conf.invalid_value("iptablesAdminChainName", what).with_details(
+            "the name must be ASCII without spaces, quotes or backslashes, and must not begin with - or !",
+        ));
     }
     Ok(Some(name))
 }

@@ -45,8 +45,8 @@ Keys:
     fn adjust(&self, owner: &Owner, previous: AddResult, host: &dyn Host) -> Result<Adjustment, Error> {
         let attachment = AttachedContainer::parse(&previous, owner, self.ingress, host)?;
         let mut endpoint = Vec::new();
-        // Rules are shared if one of cnm's own plugins has attached the container to a device, such as a bridge, that
-        // all containers of the network use.
+        // `shares_rules` implies that one of cnm's own plugins has attached the container to a shared device, such as a
+        // bridge. So the name of the container's bridge port is known.
         if attachment.shares_rules && self.ingress == Ingress::Isolated {
             // Isolate the bridge port, too. Firewall rules alone are not enough: they see packets between two ports of
             // a bridge only if `bridge-nf-call-iptables` is 1.

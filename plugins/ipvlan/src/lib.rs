@@ -53,15 +53,12 @@ reference plugin:
         let previous = if command == Command::Add { request.prev_result()? } else { None };
         // The parent is the configured interface, else the interface in prevResult, else the interface with the default
         // route. STATUS has no container, so it can look up only the host's default route.
+        let looks_up_default_route = command == Command::Add || (command == Command::Status && netns == Netns::Host);
         let parent = match (ignore_error_on_delete(command, Parent::of_conf(&conf, netns))?, &previous) {
             (Some(parent), _) => Some(parent),
             (None, Some(previous)) => Some(Parent { name: only_interface(previous)?, netns }),
-            (None, None) => match (command, netns) {
-                (Command::Add, _) | (Command::Status, Netns::Host) => {
-                    Some(Parent::of_default_route(context.host, netns)?)
-                }
-                _ => None,
-            },
+            (None, None) if looks_up_default_route => Some(Parent::of_default_route(context.host, netns)?),
+            (None, None) => None,
         };
 
         let network = Self {
@@ -131,7 +128,7 @@ fn only_interface(previous: &AddResult) -> Result<String, Error> {
         [only] if !only.name.is_empty() => Ok(only.name.clone()),
         _ => Err(Error::config("chained master failure. PrevResult lacks a single named interface").with_details(
             "the parent is unknown, because the previous plugins did not report exactly one named interface; \
-                 set the key `master` to the parent interface",
+             set the key `master` to the parent interface",
         )),
     }
 }

@@ -61,14 +61,15 @@ pub(crate) fn add_addresses_and_routes(
         // `force` replaces the link's earlier address, for example after `hostAddress` has changed.
         join.network.push(SharedResource::Address { link: link.to_owned(), address, force: true });
         join.endpoint.extend(container_ips.iter().map(|ip| {
-            // DEL finds this route by its metric, a hash of the network name, container id and interface name.
+            // DEL finds this route by its metric, a hash of the container id and the interface name.
             let priority = owner.route_metric();
             let scope = Some(SCOPE_LINK);
             let route = Route { priority, scope, ..Route::new(IpNet::from(ip.address.addr()), None) };
             Resource::Route { netns: Netns::Host, link: link.to_owned(), route }
         }));
     }
-    if join.network.is_empty() {
+    let host_has_address = !join.network.is_empty();
+    if !host_has_address {
         return Err(Error::config("hostAddress: the containers have no address of the same family")
             .with_details("choose an address in the subnet of the containers"));
     }

@@ -103,7 +103,7 @@ unsafe impl<const SIZE: usize> GlobalAlloc for Arena<SIZE> {
             return unsafe { System.dealloc(pointer, layout) };
         }
         // Only the most recent allocation can be reclaimed. Earlier allocations stay reserved until the process exits.
-        let start = self.end(pointer, 0);
+        let start = pointer.addr() - self.base().addr();
         let end = self.end(pointer, layout.size());
         // The exchange fails unless this piece is the most recent one.
         let _ = self.used.compare_exchange(end, start, Ordering::AcqRel, Ordering::Relaxed);

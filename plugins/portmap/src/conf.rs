@@ -32,6 +32,7 @@ pub struct Portmap {
     pub(crate) copies_to_iptables: bool,
     /// Which packets to the published ports are masqueraded (`snat`, `masqAll`).
     pub(crate) masquerade: Hairpin,
+    /// How the iptables rules mark the packets to masquerade (`markMasqBit`, `externalSetMarkChain`).
     pub(crate) mark: SetMark,
     /// The keys `conditionsV4` and `conditionsV6`, indexed by address family.
     pub(crate) conditions: [Vec<String>; 2],
@@ -66,12 +67,7 @@ impl Portmap {
             conditions: [list("conditionsV4")?, list("conditionsV6")?],
             mappings: mappings::parse(request)?,
             ingress: conf.flag("ingress")?,
-            // If a host port is in use, ADD normally succeeds, and the container takes the port over when the other
-            // container is deleted. The port is refused in two cases:
-            // - The key `STRICT_PORTS` is set. `cnm connect` and cnm's Docker and podman drivers set it.
-            // - nerdctl calls ADD. nerdctl means to refuse such a port itself, but it searches only the iptables rules,
-            //   and so can miss ports that cnm publishes with nftables.
-            may_wait: !(conf.flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add)),
+            may_wait: !refuses_used_ports(request)?,
             on_unusable_port: OnUnusablePort::of_request(request)?,
         };
         if parsed.ingress {
@@ -150,6 +146,17 @@ impl Portmap {
         }
         Ok(requested)
     }
+}
+
+/// Returns whether ADD must fail if another container uses a requested host port. Normally ADD succeeds, and the
+/// container takes the port over when the other container is deleted.
+///
+/// The port is refused in two cases:
+/// - The key `cnm.dev/strict-ports` is set. `cnm connect` and cnm's Docker and podman drivers set it.
+/// - nerdctl calls ADD. nerdctl tries to refuse such a port itself, but it searches only the iptables rules, and so can
+///   miss ports that cnm publishes with nftables.
+fn refuses_used_ports(request: &Request) -> Result<bool, Error> {
+    Ok(request.conf().flag(STRICT_PORTS)? || (is_nerdctl(request) && request.command == Command::Add))
 }
 
 /// Returns the firewall backend for a configuration that requests none: iptables if it is usable and kube-proxy runs in

@@ -20,7 +20,7 @@ pub(crate) struct Mapping {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnUnusablePort {
     /// ADD fails if the port cannot be published. `cnm connect` and cnm's Docker and podman drivers ask for this with
-    /// the key `STRICT_PORTS`, because their user has chosen this very network for the port.
+    /// the key `cnm.dev/strict-ports`, because their user has chosen this very network for the port.
     Refuse,
     /// ADD skips the mapping with a warning. The reference plugin also skips it, because runtimes pass all ports of a
     /// container to each of its networks, and another network may be able to publish the port.
@@ -38,6 +38,7 @@ impl OnUnusablePort {
         })
     }
 
+    /// Returns `error`, prints it as a warning, or ignores it.
     pub(crate) fn report(self, error: Error) -> Result<(), Error> {
         match self {
             Self::Refuse => return Err(error),
@@ -51,14 +52,16 @@ impl OnUnusablePort {
 /// Parses and validates `runtimeConfig.portMappings`. Duplicates are removed.
 pub(crate) fn parse(request: &Request) -> Result<Vec<Mapping>, Error> {
     // Treat 0.0.0.0 as unset: it is Docker's default, with which Docker publishes ports at all IPv4 and IPv6 addresses.
-    let default = parse_host_ip(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
+    let default_host_ip =
+        parse_host_ip(&request.conf(), "defaultHostIP")?.filter(|host| *host != Ipv4Addr::UNSPECIFIED);
     let Some(runtime) = request.runtime_config()? else { return Ok(Vec::new()) };
 
     let mut mappings: Vec<Mapping> = Vec::new();
     let mut by_host_port: HashMap<_, Vec<PublishedPort>> = HashMap::new();
     for (index, node) in runtime.list("portMappings")?.into_iter().enumerate() {
-        let default_host = if default.is_some() && lacks_host_ip(request, &node) { default } else { None };
-        let port = parse_mapping(&node, default_host)?;
+        let host_override =
+            if default_host_ip.is_some() && lacks_host_ip(request, &node) { default_host_ip } else { None };
+        let port = parse_mapping(&node, host_override)?;
         if OnUnusablePort::of_request(request)? == OnUnusablePort::Refuse {
             // The result is not needed: this call only refuses `::1`.
             parse_host_ip(&node, "hostIP")?;
@@ -146,7 +149,7 @@ fn parse_port(node: &Node<'_>, key: &str, side: &str) -> Result<u16, Error> {
 /// addresses of the host.
 ///
 /// # Errors
-/// With [`Unusable::Refuse`], if a `hostIP` is an address of a family that the container does not have.
+/// With [`OnUnusablePort::Refuse`], if a `hostIP` is an address of a family that the container does not have.
 pub(crate) fn select(
     mappings: &[Mapping],
     targets: &[IpNet],

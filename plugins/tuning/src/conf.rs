@@ -71,6 +71,7 @@ fn sysctl_entries<'a>(sources: &[&Node<'a>]) -> Result<Vec<SysctlEntry<'a>>, Err
     for (source, node) in sources.iter().enumerate() {
         let Some(map) = node.object("sysctl")? else { continue };
         let entries = map.entries()?;
+        // Look for duplicate keys in the raw JSON object.
         let Json::Object(members) = map.value() else { continue };
         for (position, (key, _)) in members.iter().enumerate() {
             if members[..position].iter().any(|(earlier, _)| earlier == key) {

@@ -35,7 +35,8 @@ pub(crate) struct LocalSettings<'a> {
     pub(crate) subnets: Option<&'a Subnets>,
 }
 
-/// The response of `overlay-agent` to the request to check a network.
+/// The response of `overlay-agent` to the request to check a network. If the agent does not run, the plugin fills in
+/// the fields from the agent's state file.
 pub(crate) struct Response {
     /// Whether the agent is from an earlier release, which lists the allowed VXLAN senders in nftables sets that this
     /// plugin's rules do not read.
@@ -110,6 +111,7 @@ impl LocalSettings<'_> {
             host_prefixes: self.divided().iter().copied().collect(),
             requested: requested.into_iter().collect(),
             claim: is_add,
+            // CHECK is about a container that is already connected.
             connected: request.command == Command::Check,
             ingress: self.ingress,
             internal: Some(self.internal),
@@ -146,9 +148,7 @@ impl LocalSettings<'_> {
             if !self.has_moved(context, &content)
                 && let Some(saved) =
                     parse_saved_host_subnets(&content).map_err(|error| error.context(path.display().to_string()))?
-                && divided
-                    .iter()
-                    .all(|(subnet, _)| saved.subnets.iter().any(|host_subnet| subnet.contains(host_subnet)))
+                && divided.iter().all(|(subnet, _)| saved.has_range_in(*subnet))
             {
                 return Ok(Some(saved));
             }

@@ -83,7 +83,7 @@ fn check_ingress(conf: &Node<'_>, peers: &Peers, bridge: &Bridge, subnets: Optio
             "overlay-agent is needed to advertise the published ports to all hosts",
         ))
     } else if !bridge.is_gateway() {
-        Some(("a network without isGateway", "each host needs an address in the network; set isGateway"))
+        Some(("isGateway: false (the default)", "each host needs an address in the network; set isGateway"))
     } else if !is_divided {
         Some(("rangeStart and rangeEnd", "each host needs its own host subnet; use ipam.hostPrefix instead"))
     } else {
@@ -305,9 +305,9 @@ fn parse_vni(conf: &Node<'_>) -> Result<u32, Error> {
 
 /// Parses the keys that an overlay shares with the plugin `bridge`.
 fn parse_bridge(request: &Request, context: &Context<'_>, vni: u32) -> Result<Bridge, Error> {
-    let bridge = Bridge::named(request, context, &format!("ov{vni}"))?;
-    // COMPAT(0.1.0-beta): that version and 0.1.0-alpha may have connected containers without hairpin mode. So a missing
-    // `hairpinMode` means true only for ADD, and CHECK still accepts those containers.
+    let bridge = Bridge::of_request(request, context, &format!("ov{vni}"))?;
+    // COMPAT(0.1.0-beta): `hairpinMode` defaults to true in an overlay, but that release and 0.1.0-alpha may have
+    // connected containers without hairpin mode. Apply the default only in ADD, so that CHECK accepts those containers.
     if request.command == Command::Add && request.conf().optional_flag("hairpinMode")?.is_none() {
         return Ok(bridge.with_hairpin());
     }

@@ -117,8 +117,8 @@ the VXLAN device are deleted with the last container.";
             initial_sysctls: vec![(format!("net/ipv6/conf/{vxlan_name}/disable_ipv6"), "1".to_owned())],
             ..LinkSpec::new(&vxlan_name, LinkKind::Vxlan(self.vxlan))
         };
-        // Unless remote containers are learned from traffic, the bridge has entries for all of them. It then answers
-        // ARP and ND requests itself (`suppress`).
+        // With the key `peers` or `group`, the kernel learns the remote containers from their traffic. Otherwise the
+        // bridge gets entries for all remote containers, and answers ARP and ND requests for them (`suppress`).
         let flags = PortFlags {
             isolated: self.bridge.isolates_ports(),
             suppress: !self.peers.learns(),

@@ -21,12 +21,13 @@ pub(crate) fn look_up_routes(host: &dyn Host, peers: &Peers) -> Result<BTreeMap<
     Ok(routes)
 }
 
+/// Returns whether the route's destination is one of this host's own addresses.
 pub(crate) fn is_local(route: &Option<RouteLookup>) -> bool {
     route.as_ref().is_some_and(|route| route.local)
 }
 
 /// Returns the smallest MTU on the routes to all peers. A route without an MTU of its own has the MTU of its outgoing
-/// interfaces.
+/// interfaces. Returns `None` if there is no route to any remote peer.
 ///
 /// A peer without a route is an error for CHECK and `cnm status`. ADD ignores it, since the peer may be reachable
 /// later.
@@ -53,6 +54,7 @@ pub(crate) fn path_mtu(
 
         let mut route_mtu = Some(route.mtu).filter(|&mtu| mtu != 0);
         if route_mtu.is_none() {
+            // A multipath route lists its further outgoing interfaces in `others`.
             for link in std::iter::once(&route.link).chain(&route.others) {
                 let mtu = match mtu_by_link.entry(*link) {
                     Entry::Occupied(occupied) => *occupied.get(),

@@ -26,6 +26,13 @@ pub(crate) struct HostSubnets {
     pub(crate) used: Vec<IpAddr>,
 }
 
+impl HostSubnets {
+    /// Returns whether one of this host's address ranges lies in `subnet`.
+    pub(crate) fn has_range_in(&self, subnet: IpNet) -> bool {
+        self.subnets.iter().any(|host_subnet| subnet.contains(host_subnet))
+    }
+}
+
 /// The subnets of the network, and the host subnets from which this host assigns addresses.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Subnets {
@@ -187,7 +194,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     let prefix = prefix.unwrap_or_else(|| default_host_prefix(subnet));
     let bits = subnet.max_prefix_len();
     if prefix <= subnet.prefix_len() || prefix + 2 > bits {
-        let what = format!("expected a prefix longer than in {subnet} and shorter than /{}", bits - 1);
+        let what = format!("expected a prefix longer than the subnet's ({subnet}) and shorter than /{}", bits - 1);
         return Err(range.invalid_value("hostPrefix", what).with_details(
             "`hostPrefix` is the size of the range that each host gets; or set rangeStart and rangeEnd instead",
         ));

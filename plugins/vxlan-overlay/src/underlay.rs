@@ -251,8 +251,8 @@ fn find_encrypted_underlay(request: &Request, context: &Context<'_>) -> Result<L
         return Err(Error::config(msg)
             .with_details("install the module, or create the network without encryption on all hosts"));
     }
-    // The kernel may still lack WireGuard, so mention it in the error. The check above also passes on a host whose
-    // kernel modules cannot be listed.
+    // `has_feature` also returns true if the kernel's modules cannot be listed. So the kernel may still lack WireGuard,
+    // and the error mentions that.
     let msg = format!(
         "encrypted: this host has no device {ENCRYPTED_UNDERLAY}; overlay-agent creates it if the kernel has {}",
         KernelFeature::Wireguard
