@@ -57,10 +57,11 @@ pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
 /// containers that refuse connections to the port, or that `cnm drain` has taken out of load balancing.
 pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     let ports = containers_by_port(status, |endpoint, port| {
-        // A container counts as listening if it listens on IPv4 or on IPv6.
-        let mut families =
+        // `endpoint.ports` has one entry for each address family of a port. The container counts as listening unless
+        // all these entries are closed.
+        let mut entries =
             endpoint.ports.range(lower_bound(port)..).take_while(|other| lower_bound(other) == lower_bound(port));
-        match (endpoint.drained, families.all(|port| port.closed)) {
+        match (endpoint.drained, entries.all(|entry| entry.closed)) {
             (true, _) => ", drained",
             (false, true) => ", not listening",
             (false, false) => "",

@@ -167,7 +167,8 @@ fn containers(endpoints: &[&Attachment]) -> Value {
 /// Returns an endpoint's id: the id that Docker assigned, or else a hash of network, container id and interface name.
 fn endpoint_id(attachment: &Attachment) -> String {
     let Attachment { network, container_id, ifname, .. } = attachment;
-    // Docker's driver passes the endpoint's id as `CNI_CONTAINERID`, and the container's id separately as `engine_id`.
+    // cnm's Docker driver passes the endpoint's id as `CNI_CONTAINERID`, and the container's id in `CNI_ARGS`, where
+    // `engine_id` finds it.
     if container::engine_id(attachment).is_some() {
         return container_id.clone();
     }

@@ -45,7 +45,7 @@ pub(crate) fn drain(runtime: &Runtime, argument: &str, style: Style) -> Result<O
 fn host_links(attachments: &[Attachment], argument: &str) -> Result<Vec<String>, Error> {
     let mut sandbox = Sandbox::from_argument(argument)?;
     let mut id = None;
-    // If `argument` is no connected sandbox, take it as the name or id of a container.
+    // If `argument` does not name a connected sandbox, take it as the name or id of a container.
     if !attachments.iter().any(|attachment| sandbox.is_at(&attachment.netns)) {
         let container = container::find(attachments, argument)?.ok_or_else(|| {
             Error::new(Code::UnknownContainer, format!("{argument} is not connected to a network on this host"))

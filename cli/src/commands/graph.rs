@@ -136,8 +136,8 @@ fn describe_network(
 
     network.driver = driver(configuration).to_owned();
     network.subnets = configuration.subnets();
-    // No configuration file was found for the network, only a container's saved result. Report the file as deleted,
-    // unless another program has created the network: its file may be in a directory that cnm does not read.
+    // If the network is known only from a container's saved result, report its file as deleted. Skip a network that
+    // another program has created: its file may be in a directory that cnm does not read.
     if configuration.is_from_cached_result && configuration.metadata.origin != Origin::Other {
         network.problems = problems_without_file(kernel, name)?;
     }

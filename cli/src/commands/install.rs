@@ -134,10 +134,12 @@ fn install_and_activate(
     layout: &Layout<'_>,
     files: &[Item<'_>],
 ) -> Result<Output, Error> {
-    // `start_units` enables the pending units. Add only new units: the administrator may have disabled an existing one.
+    // Record the systemd units that `start_units` must enable. Record only new units: the administrator may have
+    // disabled an existing one.
     let new_units = DEFAULT_UNITS.into_iter().filter(|unit| !layout.unit_dir.join(unit).exists());
     installation.pending_units().extend(new_units.map(String::from));
-    // cnm creates its state directories on demand. Record the missing ones, so that `cnm uninstall` deletes them.
+    // cnm creates its state directories on demand. Record those that do not exist yet as part of the installation, so
+    // that `cnm uninstall` deletes them.
     for directory in STATE_DIRECTORIES {
         installation.record_missing(Path::new(directory));
     }

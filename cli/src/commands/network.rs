@@ -43,6 +43,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
             // `rm`.
             Err(_) if let Some(name) = overlay_without_file(runtime, argument) => {
                 match remove_without_file(runtime, &name) {
+                    // The removal has affected only this host.
                     Ok(OverlayRemoval::OnlyThisHost) => {
                         eprintln!("note: {argument} exists only on other hosts; remove it there")
                     }
@@ -51,7 +52,7 @@ pub(crate) fn remove(runtime: &Runtime, arguments: &RemoveArguments) -> Result<O
                 }
                 continue;
             }
-            // Like Docker: with --force, a missing network is no error.
+            // Like Docker: with --force, a missing network is not an error.
             Err(error) if arguments.force && error.code == Code::InvalidConfig => continue,
             network => network,
         };
@@ -99,7 +100,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     store::results::add_networks(runtime, &mut networks, attachments.as_deref().unwrap_or_default());
     networks.extend(remote_overlays::list(runtime, &networks));
     let count_endpoints =
-        |network: &NetworkConfig| endpoints_of(&attachments, network).map(|count_endpoints| count_endpoints.len());
+        |network: &NetworkConfig| endpoints_of(&attachments, network).map(|endpoints| endpoints.len());
     // A table's headings are the field names of an example network. Choose the example before filtering, which may
     // leave no network. The unfiltered list is never empty, because it has the built-in networks.
     let example = networks.first().map(|network| inspect::summary(network, None, Length::Full)).unwrap_or_default();
@@ -120,7 +121,7 @@ pub(crate) fn list(runtime: &Runtime, arguments: &ListArguments, style: Style) -
     let summary = |network: &NetworkConfig| inspect::summary(network, count_endpoints(network), length);
     let has_headings = format.as_ref().map_or(!arguments.quiet, |format| format.is_table);
     let text: String = if let Some(format) = format {
-        format.print(&networks.iter().map(summary).collect::<Vec<_>>(), &example, style)?
+        format.render(&networks.iter().map(summary).collect::<Vec<_>>(), &example, style)?
     } else if arguments.quiet {
         networks.iter().map(|network| format!("{}\n", id(network))).collect()
     } else {
@@ -219,7 +220,7 @@ pub(crate) fn inspect(runtime: &Runtime, arguments: &InspectArguments, style: St
     let text = match format {
         // `inspect --format json` prints one JSON array, as in Docker, and not a line for each network.
         Some(_) if is_json => format!("{}\n", json!(details)),
-        Some(format) => format.print(&details, details.first().unwrap_or(&Value::Null), style)?,
+        Some(format) => format.render(&details, details.first().unwrap_or(&Value::Null), style)?,
         None if arguments.pretty => {
             let texts: Vec<String> =
                 networks.iter().map(|network| pretty(network, endpoints_of(&attachments, network), style)).collect();

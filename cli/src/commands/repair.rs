@@ -66,7 +66,7 @@ pub(super) fn repair_containers(
     // about all containers, because Docker does not tell its network driver when a container is renamed.
     docker_driver::catch_up(runtime, if dry_run { Containers::New } else { Containers::All });
     if !dry_run {
-        // Also fetch the missing names of all Docker networks.
+        // Also fetch the name of each Docker network that cnm knows only by its id.
         docker_driver::learn_names(runtime, |_| true);
     }
     let mut host_text = String::new();

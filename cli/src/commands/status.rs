@@ -70,8 +70,8 @@ pub(crate) fn of_network(runtime: &Runtime, argument: &str, style: Style) -> Res
     } else {
         format!("containers can be connected to {}, but it has problems", network.name)
     };
-    // Without the plugins' STATUS, "ready" only means that the plugins exist, so tell the user. If the network is known
-    // only from a container's saved result, the note could be wrong: cnm may not have found the plugins.
+    // If the plugins' STATUS was not called, "ready" only means that the plugins exist. Add a note that says so. Omit
+    // the note for a network that is known only from a container's saved result: cnm may not have found its plugins.
     if !has_status && !network.is_from_cached_result {
         text += &format!(
             " (the plugins exist and support CNI {}; as root, plugins that support CNI 1.1.0 also check the host)",

@@ -32,7 +32,8 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
         require_root()?;
     }
     let mut installation = Installation::open(root.as_deref(), bin_dir)?;
-    // Only `cnm install` records an installation. A packaged cnm has no record, but can still clear the running host.
+    // Only `cnm install` records an installation. If cnm is from a Debian or RPM package, there is no record, but cnm's
+    // networks and state can still be removed from the running host.
     if !installation.exists() && (root.is_some() || !is_packaged()) {
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
         return Err(Error::config(msg).with_details(

@@ -20,7 +20,8 @@ use crate::output::{Output, Style};
 /// The command that runs an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// `cnm install`. It omits the summary of the container repair if the host has no containers or published ports.
+    /// `cnm install`. It omits the summary of the container repair if the host has neither containers nor published
+    /// ports.
     Install,
     /// `cnm upgrade`. It prints the summary of the container repair even on a host without containers.
     Upgrade,

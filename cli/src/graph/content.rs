@@ -47,7 +47,7 @@ pub(crate) struct GraphHost {
     pub(crate) problems: Vec<String>,
     /// The host's containers, grouped by network. Only each network's name and containers are used.
     pub(crate) networks: Vec<GraphNetwork>,
-    /// The networks in which the local host cannot reach this host.
+    /// The networks in which this host is unreachable from the host that runs `cnm graph`.
     pub(crate) broken_paths: Vec<BrokenPath>,
 }
 

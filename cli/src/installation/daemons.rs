@@ -96,8 +96,9 @@ impl OldDaemon {
         // the same file below `/proc/PID/root`.
         let has_same_binary = is_same_file(&program, &process.path(&format!("root{}", program.display())));
         let runs_as_root = process.status("Uid")?.split_whitespace().next()? == "0";
-        // A systemd service of the host may have its own mount namespace, for example because of `ProtectHome=`.
-        let is_on_host = if runs_as_root {
+        // A daemon of root must run in the host's namespaces, except that a systemd service may have its own mount
+        // namespace, for example because of `ProtectHome=`. Of other users' daemons, only the resolver is replaced.
+        let is_host_daemon_or_user_resolver = if runs_as_root {
             process.shares_namespace("user")
                 && process.shares_namespace("net")
                 && (process.shares_namespace("mnt") || service_with_main_process(&process).is_some())
@@ -105,8 +106,10 @@ impl OldDaemon {
             kind == DaemonKind::Resolver
         };
         // Check that the new binary is cnm's, because another project may have installed a file at the same path.
-        let is_replaceable =
-            has_same_binary && is_on_host && process.shares_namespace("pid") && is_own_daemon(&program);
+        let is_replaceable = has_same_binary
+            && is_host_daemon_or_user_resolver
+            && process.shares_namespace("pid")
+            && is_own_daemon(&program);
         is_replaceable.then_some(Self { kind, process, program })
     }
 

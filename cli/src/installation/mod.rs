@@ -218,6 +218,7 @@ impl Installation {
         }
 
         // Delete the `cnm` binary and `installed.json` last, so that `cnm uninstall` can be repeated after a failure.
+        // Do not mistake bash's completion script for the binary: it is named `cnm`, too.
         let is_cnm_binary = |path: &&PathBuf| path.ends_with("cnm") && !parent(path).ends_with("completions");
         let (cnm_binaries, other_files): (Vec<_>, Vec<_>) = files.iter().partition(is_cnm_binary);
         other_files.into_iter().try_for_each(|path| remove_file(path))?;

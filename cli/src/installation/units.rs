@@ -11,7 +11,7 @@ use system::programs;
 pub(crate) const AGENT_UNIT: &str = "overlay-agent.service";
 /// The unit that runs `cnm repair --watch`.
 pub(crate) const REPAIR_UNIT: &str = "cnm-repair.service";
-/// The unit with the socket of Docker's driver.
+/// The unit with the socket on which Docker calls cnm's network driver.
 pub(crate) const DOCKER_UNIT: &str = "cnm-overlay.socket";
 /// The units that the first installation enables. `overlay-agent` is not among them, because it needs a configuration
 /// first.

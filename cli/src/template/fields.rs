@@ -61,7 +61,7 @@ mod tests {
     fn json_does_not_have_the_fields_of_templates() {
         let network = json!({"Id": "1", "ConfigFrom": {"Network": ""}, "Created": "2026-12-18T16:38:19Z", "IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}});
         let print = |format: &str| {
-            Format::parse(format).unwrap().print(std::slice::from_ref(&network), &network, Style::PLAIN).unwrap()
+            Format::parse(format).unwrap().render(std::slice::from_ref(&network), &network, Style::PLAIN).unwrap()
         };
         assert_eq!(print("{{.ID}} {{.Created}} {{.Peers}}"), "1 2026-12-18 16:38:19 +0000 UTC []\n");
         assert_eq!(print("{{range .IPAM.Config}}[{{.Gateway}}{{.IPRange}}]{{end}}"), "[]\n");

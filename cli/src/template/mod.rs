@@ -63,11 +63,11 @@ impl Format {
         Ok(Self { strict: parse(MissingKey::Error)?, lenient: parse(MissingKey::Invalid)?, is_table })
     }
 
-    /// Prints one line for each object. A table begins with headings, which are the names of the fields of `example`.
+    /// Returns one line for each object. A table begins with headings, which are the names of the fields of `example`.
     ///
     /// # Errors
     /// If the template cannot be applied to the objects.
-    pub(crate) fn print(&self, objects: &[Value], example: &Value, style: Style) -> Result<String, Error> {
+    pub(crate) fn render(&self, objects: &[Value], example: &Value, style: Style) -> Result<String, Error> {
         let lines = objects.iter().map(|object| self.line(object)).collect::<Result<Vec<_>, _>>()?;
         if !self.is_table {
             return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
@@ -179,7 +179,7 @@ fn add_functions(template: Template) -> Template {
             let padded = if text.is_empty() { text } else { format!("{}{text}{}", spaces(1), spaces(2)) };
             Ok(GoValue::String(padded.into()))
         })
-        // Go's `index` returns an empty string for a missing label.
+        // Override the template engine's `index`, so that a missing label yields an empty string, as in Docker.
         .func("index", |arguments| {
             let found = arguments.iter().skip(1).try_fold(argument(arguments, 0), |value, key| value.index(key))?;
             Ok(if found == GoValue::Nil { GoValue::String("".into()) } else { found })
@@ -233,7 +233,7 @@ mod tests {
                    "Labels": {"team": "shop"}, "Label": {"com.example.my-team": "a,b"}, "ID": "4b5e57f6eb2f", "Driver": "bridge",
                    "Scope": "local", "Internal": false})
         };
-        Format::parse(format)?.print(&[network("web"), network("database")], &network("example"), Style::PLAIN)
+        Format::parse(format)?.render(&[network("web"), network("database")], &network("example"), Style::PLAIN)
     }
 
     #[test]
@@ -263,7 +263,8 @@ mod tests {
         ] {
             assert_eq!(print(format).unwrap(), expected, "{format}");
         }
-        let without_lines = Format::parse("table {{.Name}}").unwrap().print(&[], &json!({"Name": "web"}), Style::PLAIN);
+        let without_lines =
+            Format::parse("table {{.Name}}").unwrap().render(&[], &json!({"Name": "web"}), Style::PLAIN);
         assert_eq!(without_lines.unwrap(), "NAME\n");
         let all = print("json").unwrap();
         let all: Value = serde_json::from_str(all.lines().next().unwrap()).unwrap();

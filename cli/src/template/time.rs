@@ -22,6 +22,7 @@ const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday
 /// Go's zero time (the year 1) as a Unix timestamp. It is the creation time of a network that has no configuration
 /// file.
 const ZERO_TIME: i64 = -62_135_596_800;
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Converts a time like `2026-12-18T16:38:19Z` to `2026-12-18 16:38:19 +0000 UTC`.
 pub(crate) fn go_time(time: &str) -> String {
@@ -40,13 +41,13 @@ pub(super) fn unix_seconds(time: &str) -> i64 {
     since_epoch.and_then(|since_epoch| since_epoch.as_secs().try_into().ok()).unwrap_or(ZERO_TIME)
 }
 
-/// Formats a [`go_time`] like Go's `Time.Format`, whose `layout` shows how 2006-01-02 15:04:05 would look. Returns
-/// `None` if `time` is invalid.
+/// Formats a [`go_time`] like Go's `Time.Format`. `layout` is Go's reference time, 2006-01-02 15:04:05, written in the
+/// wanted format. Returns `None` if `time` is invalid.
 pub(super) fn format(time: &str, mut layout: &str) -> Option<String> {
     let numbers: Vec<usize> = time.split(['-', ' ', ':']).map_while(|part| part.parse().ok()).collect();
     let [year, month, day, hour, minute, second, ..] = numbers[..] else { return None };
     let month_name = MONTHS.get(month.checked_sub(1)?)?;
-    let weekday = WEEKDAYS.get(usize::try_from(unix_seconds(time).div_euclid(86_400).rem_euclid(7)).ok()?)?;
+    let weekday = WEEKDAYS.get(usize::try_from(unix_seconds(time).div_euclid(SECONDS_PER_DAY).rem_euclid(7)).ok()?)?;
     let two_digits = |number: usize| format!("{number:02}");
     let hour_of_12 = (hour + 11) % 12 + 1;
     let am_or_pm = if hour < 12 { "AM" } else { "PM" };
