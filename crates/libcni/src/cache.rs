@@ -187,8 +187,8 @@ impl Cache {
             Error::internal(format!("cannot encode the CNI result as JSON: {error}"))
                 .with_details("this is a bug in cnm; please report it")
         })?;
-        // Go's libcni takes every file in `default_result_directory` for a saved result, so keep the temporary file in
-        // the parent directory.
+        // Go's libcni takes every file in the directory `results` for a saved result, so keep the temporary file in the
+        // parent directory.
         let temporary = self.directory.join(format!(".result-{}", std::process::id()));
         // Like libcni, skip fsync: after a power failure the containers are gone, so their results are not needed.
         file::replace(path, &temporary, &bytes, Access::Private, Durability::Volatile)

@@ -47,8 +47,9 @@ pub fn name_or_sandbox(attachment: &Attachment) -> String {
 
 /// The name or id of an attachment's container, and the interface: `web (eth0)`.
 pub fn describe(attachment: &Attachment) -> String {
-    let path = short_name(&attachment.netns);
-    let fallback_name = if path.contains('/') { &attachment.container_id } else { path };
+    let sandbox = short_name(&attachment.netns);
+    let is_named_netns = !sandbox.contains('/');
+    let fallback_name = if is_named_netns { sandbox } else { &attachment.container_id };
     format!("{} ({})", unique_name(attachment).as_deref().unwrap_or(fallback_name), attachment.ifname)
 }
 

@@ -40,7 +40,7 @@ impl<'a> PluginChain<'a> {
     /// # Errors
     /// [`Code::IncompatibleVersion`] if the CNI version of the network is unknown.
     pub fn new(runtime: &'a Runtime, network: &'a NetworkConfig, attachment: &'a Attachment) -> Result<Self, Error> {
-        // Plugins fail if `CNI_NETNS` names a file that is no network namespace, as after an unmount. Pass an empty
+        // Plugins fail if `CNI_NETNS` names a file that is not a network namespace, as after an unmount. Pass an empty
         // `CNI_NETNS` then, which DEL accepts.
         let netns = Path::new(&attachment.netns);
         let is_other_file = netns.exists() && !named_netns::is_namespace(netns);
@@ -103,8 +103,9 @@ impl<'a> PluginChain<'a> {
         if plugin.ipam().is_some() && matches!(self.network.metadata.origin, Origin::Podman | Origin::Docker) {
             request[KEEP_NEXT_ADDRESS] = true.into();
         }
-        // `STARTING_UNTIL` means that Docker is starting the container. cnm's Docker driver has then already chosen the
-        // addresses and recorded that they belong to this container, so `host-local` need not remember them.
+        // Let `host-local` remember the container's addresses, unless Docker is starting the container
+        // (`STARTING_UNTIL`). cnm's Docker driver has then already chosen the addresses, and recorded that they belong
+        // to this container.
         if !self.attachment.capabilities.contains_key(STARTING_UNTIL) {
             self.enable_stable_addresses(&mut request);
         }

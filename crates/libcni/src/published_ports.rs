@@ -85,6 +85,8 @@ impl CurrentNetworks {
 
         let applied_file = applied_value_path(network);
         let applied_at = fs::metadata(&applied_file).and_then(|metadata| metadata.modified()).ok();
+        // Use the newest container's value, unless a repair has recorded a value later. Without such a record,
+        // `applied_at` is `None`, which is less than any time.
         if applied_at <= newest.saved_at {
             return accept_published_ports_of(&newest.network);
         }

@@ -111,7 +111,7 @@ pub fn repair(
     // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
     // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin like
     // `none`, there is no interface to find (`NotNeeded`).
-    let is_netns_certain = endpoint.link_state != LinkState::NotNeeded || !is_path_of_process(&endpoint.netns);
+    let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
     let mut lock = None;
     let mut has_firewall_failed = false;
     for plugin in &network.plugins {
@@ -156,7 +156,7 @@ pub fn repair(
         }
         if mode == RepairMode::DryRun {
             report.differences.extend(difference);
-        } else if !is_netns_certain {
+        } else if is_netns_uncertain {
             report.errors.extend(difference);
         } else if !is_cnm_plugin {
             report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));

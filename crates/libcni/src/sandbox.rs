@@ -45,8 +45,9 @@ impl Sandbox {
     /// Derives a container id from the sandbox's path in the same way as cnitool, so that either tool can disconnect a
     /// sandbox that the other connected.
     pub fn container_id(&self) -> String {
+        const CNITOOL_HASH_BYTES: usize = 10;
         let digest = Sha512::digest(self.path.as_bytes());
-        digest.iter().take(10).fold(String::from("cnitool-"), |id, byte| format!("{id}{byte:02x}"))
+        digest.iter().take(CNITOOL_HASH_BYTES).fold(String::from("cnitool-"), |id, byte| format!("{id}{byte:02x}"))
     }
 
     /// Whether `path` is the path of this sandbox. `/var/run` is the same directory as `/run`.

@@ -82,13 +82,15 @@ impl Attachment {
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
         let content: FileContent = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         if content.kind != KIND {
-            return Err(format!("kind is {:?}, not {KIND}", content.kind));
+            return Err(format!("the key `kind` is {:?}, not {KIND}", content.kind));
         }
         if content.network_name.is_empty() || content.container_id.is_empty() || content.if_name.is_empty() {
             return Err("networkName, containerId or ifName is empty".into());
         }
 
-        let config = BASE64.decode(content.config.unwrap_or_default()).map_err(|error| format!("config: {error}"))?;
+        let config = BASE64
+            .decode(content.config.unwrap_or_default())
+            .map_err(|error| format!("the key `config` is not valid Base64: {error}"))?;
         // libcni before 1.2 (podman and containerd of Debian 12) does not save the namespace's path, but most results
         // contain that path in `sandbox`.
         let netns = content.netns.or_else(|| netns_of_result(content.result.as_ref()?)).unwrap_or_default();

@@ -97,9 +97,9 @@ impl<'a> ExpectedLink<'a> {
     /// Whether the alias of `link`, or of its veth peer on the host, proves that the link belongs to another
     /// attachment. `id` is the nsid of the link's sandbox.
     ///
-    /// Without `needs_link` or `had_veth`, the alias proves nothing, because the runtime may have called a meta plugin
-    /// like Multus. Multus passes a different network name to cnm, so even the alias of the attachment's own link would
-    /// not match.
+    /// The alias counts as proof only if the network has a plugin that always creates a link, or if ADD's result lists
+    /// cnm's veth. Otherwise the runtime may have called a meta plugin like Multus. Multus passes a different network
+    /// name to cnm, so even the alias of the attachment's own link would not match.
     fn has_other_owner(&self, kernel: &mut Linux, link: &Link, id: Option<i32>) -> Result<bool, KernelError> {
         let host_end =
             if link.kind == LinkKind::Veth { kernel.link(Netns::Host, &LinkName::Index(link.parent))? } else { None };
@@ -119,14 +119,14 @@ impl<'a> ExpectedLink<'a> {
         let is_private_mount = !is_path_of_process(path) && !path.contains("/run/");
         let is_candidate = |link: &&Link| match OwnerTag::read(&link.alias) {
             Some(_) if self.has_mark(link) => true,
-            // With `needs_link`, a different mark proves that the link belongs to another attachment. Without
-            // `needs_link`, a meta plugin like Multus may just have passed a different network name to cnm.
+            // The alias names another attachment. That rules the link out only if the network has a plugin that always
+            // creates a link. Otherwise a meta plugin like Multus may just have passed a different network name to cnm.
             Some(_) if self.needs_link => false,
             _ => self.has_ip_address(namespace, link) || (is_private_mount && self.has_identifying_mac(link)),
         };
         namespace.links.iter().filter(|link| self.has_mac(link)).find(is_candidate)?;
-        // Clear the namespace path, so that DEL cannot delete this link. The link may belong to a newer container with
-        // the same addresses.
+        // A matching link exists. Return the endpoint without a namespace path, so that DEL cannot delete the link: it
+        // may belong to a newer container with the same addresses.
         Some(Endpoint { netns: String::new(), ..namespace.endpoint(LinkState::Foreign, None) })
     }
 

@@ -217,7 +217,8 @@ impl Locator {
     fn is_live(&self, kernel: &mut Linux, id: i32) -> bool {
         let list = || {
             let mut ids = HashSet::new();
-            // Search links of any kind (`None`) and accept none, so that the search visits every namespace.
+            // Collect the nsids of all links in other namespaces. `None` selects links of any kind, and returning
+            // `false` continues the search.
             let searched = kernel.find_in_other_netns(None, &mut |other| {
                 ids.insert(other.netns_id);
                 false

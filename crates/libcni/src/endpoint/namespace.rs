@@ -30,8 +30,8 @@ impl NetnsSnapshot {
         Ok(Self { path: path.to_owned(), id: kernel.sandbox_id()?, links, addresses })
     }
 
-    /// Returns the state of a container's interface, `link`, in this namespace. Sets `is_in_use` even without a link,
-    /// so that `cnm prune` does not release the container's addresses.
+    /// Returns an [`Endpoint`] in this namespace, with `link` as the container's interface. Sets `is_in_use` even
+    /// without a link, so that `cnm prune` does not release the container's addresses.
     pub(super) fn endpoint(&self, link_state: LinkState, link: Option<&Link>) -> Endpoint {
         Endpoint {
             netns_state: NetnsState::Exists,
