@@ -126,13 +126,14 @@ pub(crate) fn request(runtime: &Runtime, request: &AddressRequest) -> Result<Val
 /// driver is unreachable.
 ///
 /// # Errors
-/// If another container of Docker has the address.
+/// If another Docker container has the address.
 fn disconnect_stale_endpoint(runtime: &Runtime, network: &NetworkConfig, address: IpAddr) -> Result<(), Error> {
-    let endpoint =
-        host_local::find_container(&network.name, address)?.map(|id| find_attachment(runtime, &id)).transpose()?;
-    let Some(endpoint) = endpoint.flatten().filter(|endpoint| is_docker_endpoint(network, endpoint)) else {
+    let Some(endpoint_id) = host_local::find_container(&network.name, address)? else { return Ok(()) };
+    let Some(endpoint) = find_attachment(runtime, &endpoint_id)? else { return Ok(()) };
+    if !is_docker_endpoint(network, &endpoint) {
         return Ok(());
-    };
+    }
+
     // The endpoint that has the address is stale if its namespace is deleted, or if Docker's API does not
     // list it. Check the namespace first, because the API does not respond while a starting dockerd restarts
     // containers.

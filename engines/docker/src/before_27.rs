@@ -99,6 +99,7 @@ pub(crate) fn move_dns_sockets(runtime: &Runtime, attachment: &Attachment) -> Re
 /// Returns the name of the temporary namespace in which an endpoint's interface is created. The interface gets this
 /// name, too, while it waits on the host for Docker.
 fn temporary_name(endpoint: &str) -> String {
+    // Shorten the endpoint's id, because an interface name has at most 15 bytes.
     format!("cnm-{}", endpoint.get(..10).unwrap_or(endpoint))
 }
 

@@ -93,7 +93,8 @@ pub(crate) fn join(runtime: &Runtime, request: &EndpointRequest) -> Result<Value
         capabilities: Object::from_iter([
             ("ips".into(), json!(addresses)),
             ("mac".into(), json!(mac)),
-            // Inform `dnsname` that Docker's embedded DNS server occupies 127.0.0.11 in the container.
+            // Docker's embedded DNS server occupies 127.0.0.11 in the container. So cnm's resolver must listen only at
+            // the gateway address and at 169.254.53.53.
             (GATEWAY_ONLY.into(), json!(true)),
             // If Docker has requested no IPv6 address, keep ADD from assigning one: the container may have IPv6
             // disabled.

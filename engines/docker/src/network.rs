@@ -70,8 +70,8 @@ pub(crate) fn create(runtime: &Runtime, request: &NetworkRequest) -> Result<Valu
     // Refuse a bandwidth limit whose burst is smaller than one packet.
     check_bursts(&network)?;
     // If `cnm` or podman has created an overlay with the same subnets on this host, Docker shares that overlay. The two
-    // network names must match, too. The function `complete_from_api` checks that later, because `CreateNetwork` has no
-    // name.
+    // network names must match, too. The function `complete_from_api` checks that later, because Docker does not pass
+    // the network's name to `CreateNetwork`.
     if let Some(existing) = find_overlay_with(&networks, &new.subnets)
         && !is_any_used_by_docker(&new.subnets)
     {
@@ -178,8 +178,8 @@ pub fn remove_forgotten(runtime: &Runtime, network: &NetworkConfig) -> Result<()
 
 /// Removes the saved networks that Docker does not know, for example because its data directory was deleted.
 fn forget_deleted_networks(runtime: &Runtime) {
-    // A network that was saved recently and has no name yet may be missing in Docker's API only because Docker is still
-    // creating it. Keep such a network.
+    // Keep a network that was saved recently and has no name yet. Docker may still be creating it, and does not list it
+    // until that is finished.
     let is_recent = |file: &Path| {
         let created = fs::metadata(file).and_then(|file| file.modified());
         created.is_ok_and(|time| SystemTime::now().duration_since(time).is_ok_and(|age| age < CREATION_TIME))
@@ -241,8 +241,10 @@ pub(crate) fn complete_from_api(runtime: &Runtime, mut network: DockerNetwork) -
     })?;
     let name = &info.name;
     cni::validate_network_name(name).map_err(|_| {
-        Error::config(format!("an overlay cannot have the name {name:?}"))
-            .with_details("create it again with a name of ASCII letters, digits and _ . - (none of these three first)")
+        Error::config(format!("an overlay cannot have the name {name:?}")).with_details(
+            "create it again with a name that begins with a letter or digit, and has only ASCII letters, digits, \
+             `_`, `.` and `-`",
+        )
     })?;
 
     network.name = Some(name.to_owned());

@@ -52,6 +52,7 @@ pub(crate) enum Requester {
 /// Finds out as much as possible about the container for which Docker requests an address.
 pub(crate) fn identify(network: &NetworkConfig, request: &AddressRequest) -> Result<Requester, Error> {
     if let Some(name) = request.options.get(ENDPOINT_NAME).and_then(Value::as_str) {
+        // The container's id is unknown, so it stays empty.
         return Ok(Requester::Named(Identity::new("", name)));
     }
     if request.address.is_some() {
@@ -78,15 +79,14 @@ impl Requester {
     ///
     /// The caller must hold the network's lock, so that concurrent requests choose different containers.
     pub(crate) fn choose(self, network: &str, subnet: IpNet) -> Result<(Identity, RequestKind), Error> {
-        let candidates = match self {
-            Self::Named(identity) => return Ok((identity, RequestKind::Named)),
+        match &self {
+            Self::Named(identity) => return Ok((identity.clone(), RequestKind::Named)),
             Self::Static => return Ok((Identity::default(), RequestKind::Static)),
-            Self::OneOf(mut candidates) if candidates.len() == 1 => {
-                return Ok((candidates.remove(0), RequestKind::Anonymous));
+            Self::OneOf(candidates) if candidates.len() == 1 => {
+                return Ok((candidates[0].clone(), RequestKind::Anonymous));
             }
-            Self::OneOf(candidates) => Some(candidates),
-            Self::Unknown => None,
-        };
+            Self::OneOf(_) | Self::Unknown => {}
+        }
 
         // A wrong guess gives one container's address to another. So guess only among the addresses whose request named
         // neither a container nor an address (`Anonymous`). This leaves out static addresses, and the addresses of
@@ -94,16 +94,19 @@ impl Requester {
         let holders = earlier_holders_in(network, subnet)?;
         let guessable = holders.iter().filter(|holder| holder.request_kind == RequestKind::Anonymous);
         let mut possible: Vec<&Identity> = guessable.map(|holder| &holder.identity).collect();
-        match &candidates {
-            Some(candidates) => possible.retain(|holder| candidates.iter().any(|candidate| candidate.matches(holder))),
+        if let Self::OneOf(candidates) = &self {
+            possible.retain(|holder| candidates.iter().any(|candidate| candidate.matches(holder)));
+        } else {
             // dockerd is probably starting, and then starts only the containers that have a restart policy.
-            None => possible.retain(|holder| holder.has_restart_policy),
+            possible.retain(|holder| holder.has_restart_policy);
         }
+        // The guess is trusted only if dockerd is starting, and at most one container is possible.
+        let is_guess_trusted = self == Self::Unknown && possible.len() <= 1;
 
         // If the guess may be wrong, give all `possible` containers new IPv6 addresses. A wrong guess changes a
         // container's IPv4 address, and the MAC address derived from it. If the container kept its IPv6 address, its
         // neighbours would still send to the cached old MAC address.
-        if possible.len() > 1 || candidates.is_some() {
+        if !is_guess_trusted {
             host_local::forget_ipv6_holders(network, &possible)?;
         }
         Ok((possible.first().copied().cloned().unwrap_or_default(), RequestKind::Anonymous))
@@ -137,15 +140,15 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
         let latest = holders.iter().find(|holder| candidate.matches(&holder.identity));
         latest.is_none_or(|holder| holder.request_kind != RequestKind::Static)
     });
-    let has_free_address = |container: &Identity| holders.iter().any(|holder| holder.identity.matches(container));
-    if !candidates.iter().any(has_free_address) {
+    let has_reusable_address = |container: &Identity| holders.iter().any(|holder| holder.identity.matches(container));
+    if !candidates.iter().any(has_reusable_address) {
         return Ok(candidates);
     }
 
     // A slow listing shows that the host is busy, so the inspection of an unlocked container will be slow, too.
     let unlocked_ids = inspect_all(&candidates, INSPECT_TIMEOUT + start.elapsed() * 5)?;
     while candidates.len() > 1
-        && candidates.iter().any(has_free_address)
+        && candidates.iter().any(has_reusable_address)
         && let Ok(id) = unlocked_ids.recv()
     {
         candidates.retain(|candidate| candidate.id != id);
@@ -157,7 +160,7 @@ fn find_candidates(network: &NetworkConfig, holders: &[Holder]) -> Result<Vec<Id
     candidates.retain(|candidate| endpoints.values().all(|endpoint| endpoint.name != candidate.name));
     // Also rule out the candidates whose inspection has returned in the meantime. This may leave no candidate:
     // `docker network connect` can request an address for a running container that never was a candidate.
-    while candidates.iter().any(has_free_address)
+    while candidates.iter().any(has_reusable_address)
         && let Ok(id) = unlocked_ids.recv_timeout(CONFIRMATION_TIME)
     {
         candidates.retain(|candidate| candidate.id != id);
