@@ -51,8 +51,8 @@ for file in /usr/local/bin/cnm /usr/local/bin/overlay-agent /usr/local/lib/syste
 done
 
 %triggerun -- cnm < 0.4.0
-# Only a trigger can depend on the previous version. The marker file exists if `cnm upgrade` in the post script has
-# already recognised that version by its firewall table.
+# Only a trigger can depend on the previous version. Skip the upgrade if the file firewall-settings-upgraded exists:
+# `cnm upgrade` in the post script has then already recognised that version by its firewall table.
 test -e /var/lib/cnm/firewall-settings-upgraded || /usr/bin/cnm upgrade --from 0.3.0 || :
 
 %preun
