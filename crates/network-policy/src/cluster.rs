@@ -1,8 +1,8 @@
 //! Caches what a node needs to enforce NetworkPolicies: the policies, pods and namespaces from the Kubernetes API, and
 //! the sandboxes (network namespaces) of the node's own pods.
 //!
-//! `Translator` computes the firewall rules from this cache, which is called a translation. The cache records what has
-//! changed since the last translation, so that only those parts are computed again.
+//! `Translator` computes the firewall rules from this cache. The cache records what has changed since the rules were
+//! last computed, so that only those parts are computed again.
 //!
 //! The cache also has each node's *gateway address*, the first address of its `podCIDR`. A node sends from that address
 //! to the pods of other nodes, so an `ipBlock` that allows the node must allow its gateway address, too.
@@ -144,8 +144,8 @@ impl Cluster {
         }
         // Remember which pod has each address before the change, to detect below which addresses are released. Skip the
         // pods of this node: `set_sandboxes` detects their released addresses.
-        let addresses = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
-        let addresses = addresses.flat_map(|pod| &pod.addresses);
+        let remote_pods = old.as_deref().into_iter().chain(&new).filter(|pod| !pod.is_on_this_node);
+        let addresses = remote_pods.flat_map(|pod| &pod.addresses);
         let owners = Vec::from_iter(addresses.filter_map(|address| Some((*address, self.owner(*address)?.id.clone()))));
 
         if let Some(old) = old {
