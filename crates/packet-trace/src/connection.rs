@@ -120,7 +120,7 @@ impl Client<'_> {
     /// traced, too. To find the address, it sends a scout: an extra probe that is dropped after the host's firewall.
     fn find_destination(&mut self) -> Result<IpAddr, Error> {
         let scout = Probe { id: random(), ..self.probe };
-        // Trace the extra probe `scout` and the answers to it. Each is recognised by a byte pattern, its signature.
+        // The signatures are the byte patterns by which the trace recognises the extra probe and the replies to it.
         let mut session = Session::new(scout.signatures());
         // While the probe is wrapped in VXLAN, let it pass: the host must unwrap it before NAT can apply. Drop all
         // other traced packets before they leave the host or reach a socket.
@@ -249,8 +249,9 @@ impl Client<'_> {
 /// Waits until the probe or its reply has reached the end of its path, or until a timeout.
 fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     let has_ended = |session: &Session<'_>| {
-        let has_returned = |role| session.path(role).last().is_some_and(|hop| hop.is_dropped() || hop.is_delivered());
-        has_returned(Role::Reply) || session.path(Role::Request).last().is_some_and(Hop::is_dropped)
+        let has_reply_ended =
+            session.path(Role::Reply).last().is_some_and(|hop| hop.is_dropped() || hop.is_delivered());
+        has_reply_ended || session.path(Role::Request).last().is_some_and(Hop::is_dropped)
     };
     if session.wait(LOCAL_TIMEOUT, &has_ended)? {
         return Ok(());
@@ -263,7 +264,7 @@ fn wait_for_end(session: &mut Session<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the probe's addresses as it leaves the host. `None` if the packet does not leave.
+/// Returns the addresses with which the probe leaves the host. `None` if the probe does not leave.
 fn find_departure(path: &[Hop<'_>]) -> Option<Departure> {
     let last = path.last().filter(|hop| hop.namespace.is_host() && hop.is_leaving() && !hop.is_dropped())?;
     let inner = path.iter().rfind(|hop| !hop.is_tunnelled)?.checkpoint.headers;

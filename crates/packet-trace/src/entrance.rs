@@ -50,7 +50,10 @@ impl<'a> Entrance<'a> {
     /// Returns the link at which the packet is injected.
     pub(crate) fn link(&self) -> &'a Link {
         // Injecting at a bridge port takes a complete Ethernet frame, which needs the sender's MAC address.
-        self.sender.and(self.port).unwrap_or(self.device)
+        match self.port {
+            Some(port) if self.sender.is_some() => port,
+            _ => self.device,
+        }
     }
 
     pub(crate) fn inject(&self, injector: &mut Injector, packet: &[u8]) -> Result<(), Error> {

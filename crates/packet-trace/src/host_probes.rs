@@ -68,8 +68,8 @@ impl<'a> HostProbes<'a> {
         // Deleting the tracer's chains makes the kernel drop all packets that wait in an NFQUEUE.
         if !host.read_proc("net/netfilter/nfnetlink_queue").is_empty() {
             return Err(Error::internal(
-                "a program uses NFQUEUE, and the kernel drops its queued packets after a trace, so cnm sends no \
-                 probes; this is not a fault",
+                "a program uses NFQUEUE, so cnm sends no probes: tracing them would make the kernel drop that \
+                 program's queued packets; this is not a fault",
             ));
         }
 
@@ -82,6 +82,8 @@ impl<'a> HostProbes<'a> {
             for protocol in [Protocol::Tcp, Protocol::Udp] {
                 let probe = Probe { protocol, source: any, destination: any, id, number: 0, size: 0 };
                 for signature in probe.signatures() {
+                    // Skip the patterns for VXLAN packets, because probes are dropped before they enter a tunnel. Also
+                    // skip the pattern that contains the dummy probe's address.
                     let is_needed = !signature.is_tunnelled && signature.pattern.destination.is_none();
                     if is_needed && !signatures.contains(&signature) {
                         signatures.push(signature);
@@ -181,7 +183,8 @@ impl<'a> HostProbes<'a> {
         })
     }
 
-    /// Whether the link with the index `output` is neither `link`, nor its bridge, nor another port of that bridge.
+    /// Whether the link with the index `output` leads away from `link`. The links that lead to `link` are `link`
+    /// itself, its bridge, and the other ports of that bridge.
     fn leads_away(&self, output: u32, link: &Link) -> bool {
         let segment = |link: &Link| if link.master == 0 { link.index } else { link.master };
         self.host

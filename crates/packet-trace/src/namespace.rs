@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use linux::neighbour::{self, Entry, ListedEntry};
 use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
 use linux::{Linux, Sandbox};
-use model::{Kernel, Link, LinkKind, Mac, Netns};
+use model::{ALL_LINKS, Kernel, Link, LinkKind, Mac, Netns};
 use netfilter::tracer::{MatchedRule, RulePrinter};
 use netlink::Netlink;
 
@@ -59,8 +59,8 @@ impl Namespace {
             })
         };
         let mut kernel = Linux::open(Some(open()?))?;
-        // The master index 0 selects all links.
-        let namespace = Self::new(name, kernel.links(Netns::Sandbox, 0)?, kernel.all_addresses(Netns::Sandbox)?);
+        let namespace =
+            Self::new(name, kernel.links(Netns::Sandbox, ALL_LINKS)?, kernel.all_addresses(Netns::Sandbox)?);
         Ok(Self { sandbox: Some(open()?), internal_network: container.internal_network.clone(), ..namespace })
     }
 

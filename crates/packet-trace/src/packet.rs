@@ -7,11 +7,13 @@ use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
 
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
+pub(crate) const UDP_HEADER_LENGTH: u16 = 8;
 const HOP_LIMIT: u8 = 64;
 
 /// Builds an IP packet with a UDP datagram.
 pub(crate) fn udp_packet(source: SocketAddr, destination: SocketAddr, data: &[u8]) -> Vec<u8> {
-    let length = 8 + data.len() as u16;
+    let length = UDP_HEADER_LENGTH + data.len() as u16;
+    // The header ends with the checksum, which `ip_packet` fills in.
     let mut datagram = [source.port(), destination.port(), length, 0].map(u16::to_be_bytes).concat();
     datagram.extend(data);
     ip_packet(source.ip(), destination.ip(), UDP, datagram)

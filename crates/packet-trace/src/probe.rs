@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use netfilter::Connection;
 use netfilter::tracer::{Headers, Pattern, Stop};
 
-use crate::packet::{TCP, UDP, ip_packet, udp_packet};
+use crate::packet::{TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
 
 pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
@@ -215,6 +215,7 @@ impl Probe {
         segment.extend(sequence.to_be_bytes());
         segment.extend(acknowledgement.to_be_bytes());
         segment.extend([HEADER_WORDS << 4, flags]);
+        // The window size carries the probe's serial number.
         segment.extend(self.encoded_number());
         // The checksum and the urgent pointer.
         segment.extend([0; 4]);
@@ -224,13 +225,13 @@ impl Probe {
 
     /// Builds a DNS message with the question `ID.invalid IN A`.
     fn dns_packet(&self, flags: u8) -> Vec<u8> {
-        const UDP_HEADER_LENGTH: u16 = 8;
         let mut message = self.dns_id();
-        // The flags, one question and no records.
+        // The flags, QDCOUNT 1, ANCOUNT 0 and NSCOUNT 0. The next field, ARCOUNT, carries the probe's serial number.
         message.extend([flags, 0, 0, 1, 0, 0, 0, 0]);
         message.extend(self.encoded_number());
         message.push(self.dns_label().len() as u8);
         message.extend(self.dns_label());
+        // The label `invalid`, the end of the name, the type A and the class IN.
         message.extend(b"\x07invalid\0\0\x01\0\x01");
         udp_packet(self.source, self.destination, &self.pad(message, UDP_HEADER_LENGTH))
     }

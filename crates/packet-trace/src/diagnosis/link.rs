@@ -48,8 +48,8 @@ pub(super) fn explain(path: &[Hop<'_>], last: &Hop<'_>, namespaces: &[&Namespace
     let place = format!("{} {}", last.namespace.link_name(index), last.namespace.place());
     let is_tunnel = last.namespace.links.get(&index).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
 
-    // If the next hop (`receiver`) is in a traced namespace, or the packet was not leaving its namespace, another
-    // netfilter hook should have reported the packet.
+    // Another netfilter hook should have reported the packet in two cases: the receiving interface is in a traced
+    // namespace, or the packet was not leaving its namespace.
     if receiver.is_some() || !last.is_leaving() {
         let text = format!("the packet vanishes after {place}; filters of devices (`tc`, XDP) are not traced");
         return Ok(Cause::new(CauseKind::Untraced, text).with_advice(

@@ -13,7 +13,6 @@ mod server;
 use std::io;
 
 use cni::Error;
-use linux::routing_table::Packet;
 use model::Link;
 use netfilter::tracer::{HookPoint, Layer, Position};
 use nix::libc::EMSGSIZE;
@@ -154,9 +153,7 @@ impl<'a> Diagnosis<'a> {
             return Ok(fault.unwrap_or(Cause::new(CauseKind::Unknown, text)));
         }
 
-        // Look up the probe's route. The input link 0 and `lo` stand for a locally sent packet.
-        let packet =
-            Packet { from: Some((self.probe.source.ip(), 0, "lo")), ..Packet::to(self.probe.destination.ip()) };
+        let packet = routing::local_packet(self.probe.source.ip(), self.probe.destination.ip());
         let Some(route) = self.origin.routing_table()?.route(packet)? else {
             return routing::explain_missing_route(self.origin, packet, self.origin);
         };

@@ -31,6 +31,12 @@ fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     Packet { to: checkpoint.headers.destination.ip(), from, mark: checkpoint.mark }
 }
 
+/// Returns the inputs of a route lookup for a locally generated packet. Such a packet has no input link (0), and
+/// routing rules match it as `iif lo`.
+pub(super) const fn local_packet(source: IpAddr, destination: IpAddr) -> Packet<'static> {
+    Packet { from: Some((source, 0, "lo")), ..Packet::to(destination) }
+}
+
 /// Describes the route that has chosen the output link of a hop.
 pub(crate) fn describe(hop: &Hop<'_>) -> Result<String, Error> {
     let link = hop.namespace.link_name(hop.checkpoint.output);
@@ -87,7 +93,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
     let fault = output.and_then(|output| find_link_fault(namespace, output, hop.checkpoint.headers.length));
     let text = format!(
         "{} has a route to {}, but does not route the packet; the packet's TTL, IPsec policies and `ip rule` \
-         for ports are not examined",
+         entries that match ports are not examined",
         namespace.name, packet.to
     );
     Ok(fault
@@ -119,6 +125,7 @@ pub(crate) fn explain_missing_route(
         return Ok(Cause::new(CauseKind::Option, text).with_advice(INTERNAL_ADVICE));
     }
 
+    // If a sysctl has refused the packet, `reason` contains the sysctl's path and value.
     let cause = Cause::new(CauseKind::Routing, text);
     Ok(match packet.from {
         Some((source, _, link)) if reason.contains("/rp_filter=") => {

@@ -6,7 +6,6 @@
 use std::net::{IpAddr, SocketAddr};
 
 use cni::Error;
-use linux::routing_table::Packet;
 
 use super::routing;
 use crate::path::Hop;
@@ -40,8 +39,8 @@ pub(super) fn explain(hop: &Hop<'_>, protocol: Protocol) -> Result<Cause, Error>
         return Ok(Cause::new(CauseKind::Server, text).with_advice(format!("let the server listen on {wildcard}")));
     }
 
-    // Check that the reply has a route. The input link 0, `lo`, stands for a locally generated packet.
-    let reply = Packet { from: Some((destination.ip(), 0, "lo")), ..Packet::to(hop.checkpoint.headers.source.ip()) };
+    // Check that the reply has a route.
+    let reply = routing::local_packet(destination.ip(), hop.checkpoint.headers.source.ip());
     if namespace.routing_table()?.route(reply)?.is_none() {
         return Ok(Cause { is_for_reply: true, ..routing::explain_missing_route(namespace, reply, namespace)? });
     }
