@@ -59,7 +59,7 @@ struct PodRoute {
 enum NextHop {
     /// The packets are refused with an ICMP error.
     Unreachable,
-    /// The packets leave by the link with this index, which needs no gateway.
+    /// The packets leave by the link with this index, without a gateway.
     Link(u32),
     /// The packets go to a gateway on the link with this index.
     Gateway { address: IpAddr, link: u32 },

@@ -106,7 +106,9 @@ impl Peer {
     /// The firewall drops the VXLAN packets that pods send to addresses in these sets. If one of the two addresses were
     /// missing, a pod could use it to inject packets into the peer's tunnel.
     pub(crate) fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.address.into_iter().chain(self.address.and(self.reported_address))
+        let is_reachable = self.address.is_some();
+        let reported_address = if is_reachable { self.reported_address } else { None };
+        self.address.into_iter().chain(reported_address)
     }
 
     /// Whether two peers have the same address, key or `podCIDR`, and so share an entry in the kernel.
@@ -137,7 +139,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
         && local.annotated_address() == Some(address)
     {
         return Some(Problem::critical(
-            format!("node {name} has the tunnel address {address} of this node"),
+            format!("node {name} has the tunnel address {address}, which this node has too"),
             format!("give each node its own address in the annotation {TUNNEL_ADDRESS_ANNOTATION}"),
         ));
     }
@@ -145,7 +147,7 @@ fn find_address_conflict(local: &Node, name: &str, remote: &Node, tunnel_address
         && local.addresses.contains(&address)
     {
         return Some(Problem::critical(
-            format!("node {name} has the address {address} of this node"),
+            format!("node {name} has the address {address}, which this node has too"),
             "start each kubelet with --node-ip set to an address at which the other nodes reach its node",
         ));
     }

@@ -23,7 +23,14 @@ const COMPLETE: &str = ".complete";
 pub fn write_namespaces(namespaces: &BTreeSet<&str>) -> std::io::Result<()> {
     let directory = Path::new(NAMESPACES);
     let mut obsolete = BTreeSet::from_iter(file::file_names(directory)?);
-    let missing = Vec::from_iter(namespaces.iter().chain([&COMPLETE]).filter(|name| !obsolete.remove(**name)));
+    let mut missing = Vec::new();
+    for name in namespaces.iter().copied().chain([COMPLETE]) {
+        let has_file = obsolete.remove(name);
+        if !has_file {
+            missing.push(name);
+        }
+    }
+
     if !missing.is_empty() {
         file::create_directory(directory, Access::Public, Durability::Volatile)?;
         missing.iter().try_for_each(|name| fs::write(directory.join(name), ""))?;

@@ -404,7 +404,8 @@ pub fn remove() -> anyhow::Result<()> {
     device::delete(kernel, WIREGUARD_DEVICE)?;
     // Direct and `unreachable` routes outlive the tunnel device. Replacing them with an empty set deletes them.
     let main_routes = RoutingTable::open()?.main_routes()?;
-    Entries::from_routes(&main_routes).replace(kernel, NO_LINK, &Entries::default())?;
+    let deleted_tunnel = NO_LINK;
+    Entries::from_routes(&main_routes).replace(kernel, deleted_tunnel, &Entries::default())?;
     pod_subnets::synchronize(kernel, &[], &main_routes)?;
     accept::remove(kernel)?;
     PodTable::open()?.delete()?;

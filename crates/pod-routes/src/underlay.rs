@@ -99,7 +99,7 @@ impl Underlay {
 /// first address as the pods' gateway, and a router may already have that address.
 ///
 /// If an overlapping `podCIDR` is already in use, returns a problem, so that running pods stay connected. If it is not
-/// in use yet, fails.
+/// in use yet, fails. `installed` has the `podCIDRs` in the node's installed CNI configuration.
 pub(crate) fn check_pod_cidrs(
     kernel: &mut Linux,
     local: &Node,

@@ -46,7 +46,7 @@ impl Wiring {
 #[derive(Debug, PartialEq)]
 pub(crate) struct FirewallInputs {
     /// The distinct netmasks of the `podCIDRs` that are routed without a tunnel. Each netmask needs its own nftables
-    /// set and rule.
+    /// set and rule. A /24 is stored as 255.255.255.0/24.
     pub(crate) direct_masks: BTreeSet<IpNet>,
     /// Whether any peer is reached through the tunnel.
     pub(crate) has_tunnel: bool,
