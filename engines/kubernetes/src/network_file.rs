@@ -32,7 +32,8 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
-    // Write the stamp, and name it as `host-local`'s `resolvConf`. Skip this in three cases:
+    // Write an empty file (the stamp), and name it as `host-local`'s `resolvConf`. If `kubeadm reset` deletes the file,
+    // `host-local` fails instead of assigning addresses of the old podCIDR. Skip this in three cases:
     // - Somebody else has set `resolvConf`.
     // - COMPAT(0.3.0): the stamp's directory is missing, because the manifests of earlier releases do not mount it.
     // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a

@@ -140,7 +140,8 @@ impl Settings {
     #[must_use]
     pub fn network_policy_among(&self, nodes: &Nodes) -> Option<bool> {
         let enforces = |node: &Node| Some(node.advertisement.as_ref()?.network_policy);
-        let advertised = nodes.get(&self.node).and_then(enforces).or(nodes.values().filter_map(enforces).max());
+        let any_node_enforces = nodes.values().filter_map(enforces).max();
+        let advertised = nodes.get(&self.node).and_then(enforces).or(any_node_enforces);
         // COMPAT(0.3.0): default to "off" under that release's manifest, whose RBAC rules do not allow reading
         // policies. That manifest is recognised by its missing `POD_NAME`.
         self.network_policy.or(if self.pod_name.is_empty() { Some(false) } else { advertised })

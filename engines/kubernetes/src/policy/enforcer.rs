@@ -193,7 +193,7 @@ impl Enforcer {
         }
         self.cluster.set_sandboxes(BTreeMap::new());
         self.cluster.released.clear();
-        // Let the translator, which derives the rules from `cluster`, drop its state for the pods, too.
+        // Also remove the pods from the ruleset that the translator has cached.
         self.translator.update(&mut self.cluster);
         self.initial_conntrack_addresses = None;
         self.pod_with_foreign_plugin = None;
@@ -292,7 +292,13 @@ impl Enforcer {
             Some(addresses) => addresses,
             None => self.initial_conntrack_addresses.insert(Conntrack::open()?.addresses()?),
         };
-        self.cluster.released.extend(addresses.iter().filter(|address| initial_conntrack_addresses.remove(address)));
+        for address in addresses {
+            let had_connections = initial_conntrack_addresses.remove(address);
+            if had_connections {
+                self.cluster.released.insert(*address);
+            }
+        }
+
         if addresses.iter().any(|address| self.cluster.released.contains(address)) {
             self.delete_old_connections()?;
         }

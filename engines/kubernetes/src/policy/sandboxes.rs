@@ -13,7 +13,7 @@ use std::time::Duration;
 use linux::Linux;
 use linux::routing_table::RoutingTable;
 use model::pod_admission::{NETWORK, RECORD_PREFIX, RECORDS};
-use model::{Kernel, Netns, network_group};
+use model::{ALL_LINKS, Kernel, Netns, network_group};
 use network_policy::{Cluster, ObjectName, PodId, Sandbox};
 
 pub(super) struct Sandboxes {
@@ -33,8 +33,7 @@ pub(super) fn find(cluster: &Cluster) -> anyhow::Result<Sandboxes> {
             addresses_by_link.entry(route.link).or_default().push(route.dst.addr());
         }
     }
-    // The index 0 selects all links, not the ports of one bridge.
-    let links = Linux::open(None)?.links(Netns::Host, 0)?;
+    let links = Linux::open(None)?.links(Netns::Host, ALL_LINKS)?;
 
     // The plugin writes the file that names an interface's pod (its record) before it creates the interface. So read
     // the records after listing the links: then no new link is seen without its record.
@@ -77,7 +76,7 @@ fn delete_abandoned_record(link: &str) -> std::io::Result<()> {
     const MIN_AGE: Duration = Duration::from_secs(300);
     let path = Path::new(RECORDS).join(format!("{RECORD_PREFIX}{link}"));
     let age = path.metadata().and_then(|file| file.modified()).ok().and_then(|time| time.elapsed().ok());
-    if age > Some(MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
+    if age.is_some_and(|age| age > MIN_AGE) { system::file::remove(&path) } else { Ok(()) }
 }
 
 /// Whether `address` is the pods' gateway on a node. The node's end of each veth has that address, and for IPv6 the

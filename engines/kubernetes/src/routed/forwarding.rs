@@ -44,7 +44,7 @@ impl Forwarding {
     /// If `other_node` is given, the pods ping that address, which must be known to answer this node's own pings.
     /// Otherwise, each pod pings the next pod in the list.
     pub(crate) fn check(&mut self, pods: &[&PodAddress], other_node: Option<IpAddr>) {
-        // The only pod of the only node has nobody to ping.
+        // A single pod has no destination to ping if no other node is reachable.
         let attempts = if pods.len() == 1 && other_node.is_none() { 0 } else { pods.len().min(SAMPLE_SIZE) };
         let mut failed = None;
         for _ in 0..attempts {
@@ -71,9 +71,9 @@ impl Forwarding {
 }
 
 fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
+    const ECHO_IDENTIFIER: u16 = 0;
     let Ok(sandbox) = Sandbox::open(&pod.netns) else { return false };
-    // The 0 is the identifier of the ICMP echo request.
-    let replies = sandbox.run(|| ping_all(pod.address, once(destination), 0, NO_PADDING));
+    let replies = sandbox.run(|| ping_all(pod.address, once(destination), ECHO_IDENTIFIER, NO_PADDING));
     matches!(replies, Ok(Ok(replied)) if !replied.is_empty())
 }
 

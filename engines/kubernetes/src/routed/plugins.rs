@@ -23,7 +23,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
     let generated_types = plugin_types(configuration);
     let mut problems = Vec::new();
 
-    // The configuration's first plugin, `driver`, is `ptp`.
+    // Check that the binary of the configuration's first plugin, `ptp`, is still cnm's.
     if let Some(driver) =
         generated_types.first().filter(|name| runtime.has_plugin(name) && !runtime.is_own_plugin(name))
     {

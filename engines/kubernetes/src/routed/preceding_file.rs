@@ -57,7 +57,7 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
 }
 
-/// Which network the pods have that started after the last change of a CNI configuration file.
+/// The network of the pods that have started since a CNI configuration file was last changed.
 enum RecentPods {
     SomeUseCnm,
     AllUseOtherNetwork,

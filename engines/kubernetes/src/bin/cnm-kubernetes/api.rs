@@ -36,6 +36,7 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
         "cannot read the service account of the pod; cnm-kubernetes must run in a pod that mounts its token",
     )?;
     config.connect_timeout = Some(REQUEST_TIMEOUT);
+    // Wait longer than a watch request lasts, so that a watch without events does not time out.
     config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
     Client::try_from(config).context("create the Kubernetes API client")
 }

@@ -76,7 +76,7 @@ pub(crate) async fn run(settings: &Settings, client: &Client, mut terminate: Sig
         if last_contact.elapsed() > MAX_API_SILENCE {
             last_contact = Instant::now();
             if !api_answers().await {
-                node.handle(Err(anyhow::anyhow!("it does not answer")));
+                node.handle(Err(anyhow::anyhow!("the API server does not answer")));
             }
         }
         // Clear an earlier error of the watch if the API answers again.

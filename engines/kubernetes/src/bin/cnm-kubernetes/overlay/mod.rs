@@ -61,7 +61,7 @@ async fn find_overlay_settings(settings: &Settings, client: &Client) -> anyhow::
     if settings.mode.is_none() && installed.is_some() {
         return Ok(None);
     }
-    // With `MODE` and `POD_SUBNETS`, the manifest alone defines the overlay, so pass no earlier settings to merge.
+    // If the manifest sets both `MODE` and `POD_SUBNETS`, no settings are needed from other nodes.
     if settings.mode == Some(Mode::Overlay) && !settings.subnets.is_empty() {
         return Ok(settings.overlay(None));
     }

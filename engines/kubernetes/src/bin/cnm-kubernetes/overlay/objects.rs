@@ -54,6 +54,7 @@ async fn follow_nodes(client: Client, objects: watch::Sender<Objects>) {
     let reduce = |Node { addresses, pod_cidrs, .. }| Node { addresses, pod_cidrs, ..Node::default() };
     while let Some(event) = events.next().await {
         let Some(event) = failure.ok_or_log(event) else { continue };
+        // The closure returns whether to notify the receivers.
         objects.send_if_modified(|Objects { nodes, .. }| match (event, nodes) {
             (NodeEvent::All(all), nodes) => {
                 *nodes = Some(all.into_iter().map(|(name, node)| (name, reduce(node))).collect());

@@ -44,6 +44,7 @@ pub(crate) async fn forget_continually(mut objects: watch::Receiver<Objects>) {
             Ok(Ok(())) => settled_at = Instant::now() + SETTLING_TIME,
             // The channel is closed, because the watches of the API have ended.
             Ok(Err(_)) => return,
+            // The pause has ended without a change.
             Err(_) => {}
         }
     }

@@ -81,6 +81,7 @@ impl PolicyThread {
     /// If the thread has ended or hangs.
     pub(crate) fn report(&self) -> anyhow::Result<Report> {
         let (report, time) = self.report.borrow().clone();
+        // `has_changed` fails if the thread has ended, because that closes the channel.
         let is_alive = self.report.has_changed().is_ok() && time.elapsed() < MAX_SILENCE;
         ensure!(
             is_alive,
@@ -103,7 +104,7 @@ async fn run(
     let mut pods_and_namespaces = SelectAll::new();
     let mut address = None;
     let mut next_check = Instant::now();
-    let mut next_event = Instant::now();
+    let mut next_warning = Instant::now();
 
     loop {
         // Watch pods and namespaces only while there is a policy to enforce.
@@ -146,9 +147,9 @@ async fn run(
                 report.send_replace((enforcer.report(), Instant::now()));
                 next_check = Instant::now() + if enforcer.needs_pods() { CHECK_INTERVAL } else { IDLE_INTERVAL };
 
-                if Instant::now() >= next_event && let Some(warning) = enforcer.unenforced_policies() {
+                if Instant::now() >= next_warning && let Some(warning) = enforcer.unenforced_policies() {
                     tokio::spawn(api::warn_by_event(client.clone(), settings.clone(), warning.to_string()));
-                    next_event = Instant::now() + EVENT_INTERVAL;
+                    next_warning = Instant::now() + EVENT_INTERVAL;
                 }
             }
         }
