@@ -38,7 +38,8 @@ pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Outp
 /// If the sandbox does not exist, or is connected to a network and the removal is not forced.
 pub(crate) fn remove(runtime: &Runtime, name: &str, if_in_use: IfInUse, style: Style) -> Result<Output, Error> {
     let missing = || {
-        Error::new(Code::InvalidNetns, format!("there is no sandbox {name}")).with_details("`cnm sandbox ls` lists all")
+        Error::new(Code::InvalidNetns, format!("there is no sandbox {name}"))
+            .with_details("`cnm sandbox ls` lists all sandboxes")
     };
     if !named_netns::path(name).exists() {
         return Err(match engine_command(name) {

@@ -182,7 +182,7 @@ fn find_mode_conflict(local_mode: Mode, name: &str, remote: &Advertisement) -> O
     // Report an error, not a critical problem. Modes always differ during a rolling update that changes the mode. A
     // critical problem would make cnm's pod unready, and Kubernetes would then halt that update.
     Some(Problem::error(
-        format!("node {name} has the mode {}, and this node {local_mode}", remote.mode),
+        format!("node {name} has the mode {}, but this node has {local_mode}", remote.mode),
         "that node's pods are unreachable until cnm's pods on both nodes have the same MODE",
     ))
 }
@@ -195,7 +195,7 @@ fn find_port_conflict(local: &Advertisement, name: &str, remote: &Advertisement)
     // Use the severity "error", not "critical". The ports always differ during a rolling update that changes the port.
     // A critical problem would make cnm's pod unready, and so halt that update.
     Some(Problem::error(
-        format!("node {name} has the VXLAN port {}, and this node {}", remote.tunnel_port(), local.tunnel_port()),
+        format!("node {name} has the VXLAN port {}, but this node has {}", remote.tunnel_port(), local.tunnel_port()),
         "that node's pods are unreachable until cnm's pods on both nodes have the same VXLAN_PORT",
     ))
 }

@@ -274,6 +274,9 @@ fn default_address(command: Command, host: &dyn Host, peers: &Peers) -> Result<(
             return Ok((*peer, device));
         }
     }
+    if peers.group().is_some() {
+        return Err(not_found(command, "`underlay` is not set, but a multicast `group` needs it"));
+    }
     if !hosts.is_empty() {
         return Err(not_found(command, "`underlay` is not set, and no entry of `peers` is an address of this host"));
     }

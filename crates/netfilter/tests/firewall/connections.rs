@@ -8,7 +8,7 @@ use netfilter::HostFirewall;
 use crate::namespace::{in_namespace, owner, run};
 use crate::ports::publish;
 
-/// Returns the host has the addresses 10.1.2.1 and 192.0.2.1. Packets to other machines in their subnets are tracked,
+/// Gives the host the addresses 10.1.2.1 and 192.0.2.1. Packets to other machines in their subnets are tracked,
 /// too.
 fn host() -> UdpSocket {
     run("ip link add cni0 type bridge && ip link set cni0 up && ip addr add 10.1.2.1/24 dev cni0 && \

@@ -204,7 +204,8 @@ fn check_unused(runtime: &Runtime, network: &NetworkConfig) -> Result<(), Error>
     let connected = lifecycle::connected_endpoints(&mut Linux::open(None)?, Some(name))?;
     let container_hint = match connected.first() {
         Some(Owner { container, ifname, .. }) => Some(format!("the container is {container} ({ifname})")),
-        None => unknown::find_veth(runtime, network, &attachments)?.map(|veth| format!("it has the link {veth}")),
+        None => unknown::find_veth(runtime, network, &attachments)?
+            .map(|veth| format!("the container has the link {veth} on the host")),
     };
     if let Some(container_hint) = container_hint {
         let msg = format!("network {name} is used by a container that is not in /var/lib/cni/results");

@@ -21,7 +21,7 @@ use libcni::runtime::Runtime;
 use crate::text::misspelling::most_similar;
 
 /// The advice in the error for a network that does not exist.
-const LIST_ADVICE: &str = "`cnm network ls` lists all";
+const LIST_ADVICE: &str = "`cnm network ls` lists all networks";
 
 /// Returns all networks, and warns of each file that cannot be used.
 pub fn networks(runtime: &Runtime) -> Result<Vec<NetworkConfig>, Error> {

@@ -51,7 +51,7 @@ fn the_vxlan_port_changes_node_by_node() {
     for machine in &mut cluster.machines {
         let problems = machine.restart(Settings { vxlan_port: Some(8472), ..Settings::default() });
         assert_eq!(problems[0].severity, Severity::Error);
-        assert!(problems[0].msg.contains("VXLAN port 4789, and this node 8472"));
+        assert!(problems[0].msg.contains("VXLAN port 4789, but this node has 8472"));
     }
     cluster.advertise();
 

@@ -42,7 +42,7 @@ fn a_container_of_the_reference_plugins_without_a_saved_result_keeps_its_address
 
     assert!(host.cnm("prune web").contains("belongs to a container that cnm does not know"));
     host.run("mv /run/created /run/conf/web.conflist");
-    host.assert_refuses("network rm web", "it has the link veth");
+    host.assert_refuses("network rm web", "the container has the link veth");
     assert_eq!(host.reserved_addresses("web"), ["10.80.0.2"]);
 }
 

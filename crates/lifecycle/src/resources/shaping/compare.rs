@@ -25,7 +25,7 @@ pub(in crate::resources) fn check(kernel: &mut dyn Kernel, shaping: &Shaping) ->
     let object = format!("ifb {} on the host", shaping.owner.ifb_name());
     let Some(ifb) = ifb::find(kernel, &shaping.owner)? else { return Err(drift(object, "is missing")) };
     if !ifb.up {
-        return Err(drift(object, "is down"));
+        return Err(drift(format!("ifb {} on the host", ifb.name), "is down"));
     }
     let ifb_qdiscs = kernel.qdiscs(ifb.index)?;
     check_root(&ifb.name, &ifb_qdiscs, limit, &shaping.limited, PacketAddress::Destination)?;

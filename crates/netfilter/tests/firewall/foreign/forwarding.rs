@@ -25,7 +25,7 @@ fn open(last: u8, shared: bool) -> [Intent; 1] {
     [forward(last, ForwardingBackend::Nftables, Ingress::Open, shared)]
 }
 
-/// Returns the namespace `outside` has routes to the containers, so only the firewall can stop packets.
+/// Gives the namespace `outside` routes to the containers, so only the firewall can stop packets.
 fn topology_with_routes_back() -> String {
     let name = topology();
     run(&format!(
