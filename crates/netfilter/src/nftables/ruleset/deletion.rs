@@ -4,7 +4,7 @@
 //! it, and the map `CHAIN_OWNERS` (`chain_users` in the kernel) lists them. The chain is deleted with its last owner.
 //! So are its *accept rules*: cnm's rules for the chain's subnet in other programs' firewalls.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use model::{Intent, KernelError, Owner, OwnerTag};
 
@@ -153,7 +153,9 @@ pub(crate) fn delete_owner_elements(
 /// unknown: the administrator may have added or deleted some.
 fn unused_chains<'a>(names: impl Iterator<Item = &'a str>, owners: &[Element]) -> Vec<SharedChain> {
     let used: HashSet<&str> = owners.iter().filter_map(Element::target).collect();
-    names.filter(|name| !used.contains(name)).filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
+    // `names` repeats a chain that loses several owners at once. Deleting the chain twice would fail the transaction.
+    let unused: BTreeSet<&str> = names.filter(|name| !used.contains(name)).collect();
+    unused.into_iter().filter_map(|name| SharedChain::parse(name, &KINDS)).collect()
 }
 
 /// Returns the steps that delete:

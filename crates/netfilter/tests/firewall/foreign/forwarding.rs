@@ -260,6 +260,21 @@ fn del_and_gc_delete_the_rules_of_one_endpoint() {
 }
 
 #[test]
+fn gc_deletes_a_chain_whose_last_owners_leave_together() {
+    in_namespace(|| {
+        let mut firewall = HostFirewall::new(linux::is_own_address);
+        for (name, last) in [("a", 3), ("b", 4)] {
+            let intent = forward(last, ForwardingBackend::Nftables, Ingress::SameBridge, false);
+            firewall.install(&owner(name), &[intent]).unwrap();
+        }
+        assert!(ruleset().contains("ingress-same-bridge-cni0"));
+
+        firewall.remove_invalid(PluginRules::Firewall, "web", &[]).unwrap();
+        assert!(!ruleset().contains("cni0"), "{}", ruleset());
+    });
+}
+
+#[test]
 fn check_names_deleted_accept_rules_and_add_creates_them() {
     for (command, words) in [
         ("iptables-nft -F FORWARD && iptables-nft -P FORWARD DROP", "leads to CNI-FORWARD is missing"),
