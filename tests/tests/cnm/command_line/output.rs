@@ -52,7 +52,8 @@ fn inspect_prints_plugins_and_endpoints() {
     let error = output.error_text();
     assert!(
         error.contains(
-            "there is no network nothing in /run/conf\n  `cnm network ls` lists all, `cnm network create nothing` creates it"
+            "there is no network nothing in /run/conf\n  `cnm network ls` lists all networks, \
+             `cnm network create nothing` creates it"
         ),
         "{error}"
     );
