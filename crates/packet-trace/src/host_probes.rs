@@ -135,7 +135,7 @@ impl<'a> HostProbes<'a> {
                 return Ok(Some(Cause::new(CauseKind::Unknown, text)));
             }
             Observation::Passed { output: 0, .. } => {
-                return Ok(Some(Cause::new(CauseKind::Unknown, "the host takes the packet for a transparent proxy")));
+                return Ok(Some(Cause::new(CauseKind::Unknown, "the host diverts the packet to a transparent proxy")));
             }
             Observation::Passed { .. } => {}
         }

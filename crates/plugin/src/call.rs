@@ -24,8 +24,7 @@ pub(crate) fn open<T>(
     parse: impl FnOnce(&Context<'_>) -> Result<T, Error>,
 ) -> Result<(Linux, T), Error> {
     refuse_to_be_ipam(plugin_type)?;
-    // cnm's DNS server listens in the sandbox, so ADD saves the sandbox's path for it. A CHECK or REPAIR that examines
-    // only the host's objects (`is_host_only`) prefers the saved path to its own `CNI_NETNS`.
+    // cnm's DNS server needs the sandbox's path, because it listens inside the sandbox.
     let dns_server = HostDns::new(sandbox.as_ref().map(Sandbox::path), request.is_host_only());
     let mut linux = Linux::open(sandbox)?.with_dns_server(dns_server);
     let shared = RefCell::new(&mut linux);

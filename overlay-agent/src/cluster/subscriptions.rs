@@ -63,9 +63,9 @@ pub(super) struct Subscription {
     pub(super) local: LocalNetwork,
     /// Whether this host only receives endpoints, because its first container is about to be connected.
     pub(super) is_receive_only: bool,
-    /// Whether the endpoints of the other hosts have arrived, so that this host may write its own.
+    /// Whether the other hosts' endpoints have arrived. This host advertises its own endpoints only after that.
     pub(super) has_joined: bool,
-    /// The last time at which no live host's endpoints were missing here.
+    /// The last time at which this host had the endpoints of all live hosts.
     last_complete: Instant,
     /// The times at which the agent admitted the ADDs whose containers are not in `local` yet, the earliest first.
     admitted: VecDeque<Instant>,

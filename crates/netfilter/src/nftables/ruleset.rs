@@ -71,9 +71,9 @@ pub(crate) fn install_with(
             findings.has_new_owners |= existing.is_none();
             findings.had_loaded_owners |= existing.as_ref().is_some_and(owners::is_loaded);
         }
-        // After `nft -f` has loaded a saved ruleset, cnm's accept rules in other programs' firewalls may be missing.
-        // Treat all chains as new, so that `other_tables::plan_correction` checks the accept rules of all required
-        // subnets.
+        // Normally, a subnet's accept rules in other programs' firewalls are checked only when cnm creates its own
+        // chain for that subnet. But `nft -f` can restore cnm's chains without those accept rules. In that case, treat
+        // cnm's chains as new.
         if findings.had_loaded_owners {
             new_chains.clone_from(&required.chains);
         }

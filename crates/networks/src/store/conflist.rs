@@ -1,4 +1,4 @@
-//! Writes the `.conflist` file of a new network, and checks that Kubernetes would not take it for the pod network.
+//! Writes the `.conflist` file of a new network, and checks that Kubernetes would not use it as the pod network.
 
 use std::path::Path;
 

@@ -153,7 +153,7 @@ impl ArgumentResolver<'_> {
             (None, Some(cause)) => Ok(Server::Unresolved(cause)),
             (None, None) if name.contains('/') => {
                 Err(Error::new(Code::UnknownContainer, format!("there is no pod {name} on this host"))
-                    .with_details("name a pod of another node by its IP address"))
+                    .with_details("for a pod on another node, use its IP address"))
             }
             // No container has this name, so resolve it on the host.
             (None, None) => resolve_name(None, name),
