@@ -77,9 +77,7 @@ impl Cluster {
             // `exempt` hosts may undo the removal: they have the network, or are unreachable and may have created it.
             let unreachable = members.known.iter().filter(|host| !members.is_steady(host.address)).map(|host| host.id);
             let exempt = others.iter().map(|copy| copy.id).chain(unreachable).flatten().collect();
-            // A repeated `network rm` finds no settings on this host, and keeps the ones that the first has recorded.
-            let recorded = members.removed_here.get(name).cloned();
-            let removed = released.or(own.map(|copy| copy.network)).or(recorded).unwrap_or_else(|| network.clone());
+            let removed = released.or(own.map(|copy| copy.network)).unwrap_or_else(|| network.clone());
             self.members.removed_here.insert(name.to_owned(), removed);
             self.edit_catalog(Edit::Remove(Removal { network, exempt }));
         }

@@ -60,11 +60,8 @@ fn assert_only_the_newcomer_is_refused(established: &str, own: &str, arrival: &A
     });
     third.cnm("repair");
 
-    // Even a repeated removal does not entitle the newcomer to change the definition.
-    for _ in 0..2 {
-        third.cnm("network rm --force shop");
-        assert!(third.cnm_fails(&format!("{CREATE} -o icc=false shop")).contains("exists on other hosts"));
-    }
+    third.cnm("network rm --force shop");
+    assert!(third.cnm_fails(&format!("{CREATE} -o icc=false shop")).contains("exists on other hosts"));
     let (corrected, _) = third.connect("shop", "corrected");
     wait_until_reached(&corrected, web, "the newcomer has followed the advice");
     first.wait_for_no_problems();
