@@ -47,7 +47,8 @@ impl CniArgs {
         if unknown.is_empty() {
             return Ok(args);
         }
-        Err(invalid_args(format!("unknown args {}", quote_list(unknown.iter().map(String::as_str)))))
+        Err(invalid_args(format!("unknown args {}", quote_list(unknown.iter().map(String::as_str))))
+            .with_details("remove them from CNI_ARGS, or add IgnoreUnknown=1"))
     }
 
     /// Returns the value of `key`, which is case-sensitive. If the key is given twice, the last value wins.

@@ -36,7 +36,7 @@ fn open<C: Chained>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linu
 /// Reads `prevResult`, which ADD and CHECK need.
 fn required_prev_result<C: Chained>(request: &Request) -> Result<AddResult, Error> {
     let advice = format!(
-        "{} needs the result of another plugin: list it in \"plugins\" after the one that creates the interface",
+        "{0} needs the result of another plugin: put {0} in \"plugins\" after the one that creates the interface",
         C::TYPE
     );
     request.prev_result()?.ok_or_else(|| Error::config(C::UNCHAINED).with_details(advice))

@@ -89,7 +89,9 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
                 .with_details("request another address, or remove this address from ipam.auxiliaryAddresses"));
         }
         for set in &mut *sets {
-            *set = set.without(address).ok_or_else(|| entry.invalid("no address is left for containers"))?;
+            *set = set
+                .without(address)
+                .ok_or_else(|| entry.invalid("no address is left for containers if this one is excluded"))?;
         }
     }
     Ok(())

@@ -61,17 +61,19 @@ fn parse_limit(node: &Node<'_>, [rate_key, burst_key]: [&str; 2]) -> Result<Opti
     let burst = parse_bits(node, burst_key)?;
     match (rate, burst) {
         (0, 0) => return Ok(None),
-        (_, 0) => return Err(node.missing(burst_key, "if rate is set, burst must also be set")),
-        (0, _) => return Err(node.missing(rate_key, "if burst is set, rate must also be set")),
-        (1..8, _) => return Err(node.invalid_value(rate_key, "less than one byte per second")),
-        (_, 1..8) => return Err(node.invalid_value(burst_key, "less than one byte")),
+        (_, 0) => return Err(node.key_error(burst_key, "if rate is set, burst must also be set")),
+        (0, _) => return Err(node.key_error(rate_key, "if burst is set, rate must also be set")),
+        (1..8, _) => {
+            return Err(node.invalid_value(rate_key, "less than one byte per second: expected at least 8 bits"));
+        }
+        (_, 1..8) => return Err(node.invalid_value(burst_key, "less than one byte: expected at least 8 bits")),
         _ => {}
     }
     let bytes = u32::try_from(burst / 8).ok().filter(|bytes| *bytes != u32::MAX);
     let burst = bytes.ok_or_else(|| node.invalid_value(burst_key, "burst cannot be more than 4GB"))?;
     let limit = RateLimit { rate: rate / 8, burst };
     if !limit.passes_anything() {
-        let what = format!("too small for {rate_key} {rate}: no packet would pass, so raise the burst");
+        let what = format!("too small for {rate_key} {rate}: no packet would pass; expected a larger burst");
         return Err(node.invalid_value(burst_key, what));
     }
     Ok(Some(limit))

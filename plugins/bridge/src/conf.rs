@@ -288,7 +288,7 @@ fn masquerade_backends(
 fn parse_trunk_id(entry: &Node<'_>, key: &str) -> Result<Option<u16>, Error> {
     match entry.integer(key)? {
         Some(id) if !VLAN_IDS.contains(&id) => {
-            Err(entry.invalid_value(key, format!("incorrect trunk {key} parameter")))
+            Err(entry.invalid_value(key, format!("incorrect trunk {key} parameter: expected 1 to 4094")))
         }
         id => Ok(id.and_then(|id| u16::try_from(id).ok())),
     }

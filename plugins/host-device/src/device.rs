@@ -69,7 +69,7 @@ impl Device {
         }
         auxiliary.map(|id| Self::Directory(Path::new(AUXILIARY_DEVICES).join(id))).ok_or_else(|| {
             Error::config("specify either \"device\", \"hwaddr\", \"kernelpath\" or \"pciBusID\"")
-                .with_details("or let the runtime name the device: add the capability `deviceID`")
+                .with_details("or let the runtime choose the device: add the capability `deviceID`")
         })
     }
 
@@ -85,7 +85,7 @@ impl Device {
     pub(crate) fn find(&self, host: &dyn Host) -> Result<String, Error> {
         let missing = |what: String| {
             Error::internal(format!("failed to find host device: {what}"))
-                .with_details("it does not exist, or another container has it; see: ip link show")
+                .with_details("the interface does not exist, or another container has it; see: ip link show")
         };
         match self {
             // Do not check here that the interface exists. When a container's namespace is deleted, the kernel may

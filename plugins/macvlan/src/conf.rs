@@ -107,7 +107,7 @@ impl Macvlan {
         }
         if self.host_addresses.is_empty() && !internal {
             return Err(conf
-                .missing("hostAddress", "hostAccess needs an address for the host on this network")
+                .key_error("hostAddress", "hostAccess needs an address for the host on this network")
                 .with_details(
                     "choose an unused address of the subnet that the IPAM plugin does not assign (host-local: outside of \
                  rangeStart to rangeEnd); at most one of each family",

@@ -83,7 +83,7 @@ fn check_address(address: IpAddr, container_ips: &[&Ip]) -> Result<(), Error> {
         if ip.address.addr() == address {
             let msg = format!("hostAddress: the IPAM plugin has assigned {address} to a container");
             return Err(Error::config(msg).with_details(
-                "choose an address that it does not assign (host-local: outside of rangeStart to rangeEnd), \
+                "choose an address that the plugin does not assign (host-local: outside of rangeStart to rangeEnd), \
                  or make its range smaller",
             ));
         }

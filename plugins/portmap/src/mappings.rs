@@ -126,7 +126,7 @@ fn parse_mapping(node: &Node<'_>, host_override: Option<IpAddr>) -> Result<Publi
 fn parse_host_ip(node: &Node<'_>, key: &str) -> Result<Option<IpAddr>, Error> {
     match node.ip(key)? {
         Some(IpAddr::V6(host)) if host.is_loopback() => Err(node
-            .invalid_value(key, "ports cannot be published on the IPv6 loopback address")
+            .key_error(key, "ports cannot be published on the IPv6 loopback address ::1")
             .with_details("the kernel does not forward packets from ::1; use 127.0.0.1")),
         host => Ok(host),
     }

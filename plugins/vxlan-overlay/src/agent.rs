@@ -20,7 +20,7 @@ use crate::subnet::{HostSubnets, Subnets};
 use crate::upgrade;
 
 /// The advice for a host that belongs to a cluster, but whose agent does not run.
-const START_AGENT: &str = "start it with: systemctl start overlay-agent; `cnm status` says why it does not run";
+const START_AGENT: &str = "start the agent: systemctl start overlay-agent; `cnm status` says why it does not run";
 
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct LocalSettings<'a> {

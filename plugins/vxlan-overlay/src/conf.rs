@@ -350,9 +350,9 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
     let conf = request.conf();
     let Some(underlay_mtu) = underlay.mtu else {
         return requested.ok_or_else(|| {
-            conf.missing("mtu", "cannot be derived: there are no peers, and only lo has the local address")
+            conf.key_error("mtu", "cannot be derived: there are no peers, and only lo has the local address")
                 .with_details(format!(
-                    "set it to the MTU between the hosts, minus {overhead} bytes for the VXLAN headers"
+                    "set mtu to the MTU between the hosts, minus {overhead} bytes for the VXLAN headers"
                 ))
         });
     };
@@ -362,13 +362,13 @@ fn choose_mtu(request: &Request, requested: Option<u32>, underlay: &Underlay) ->
         Some(requested) if requested > max => Err(conf.invalid_value(
             "mtu",
             format!(
-                "must be at most {max}: the underlay has MTU {underlay_mtu}, the VXLAN headers need {overhead} bytes"
+                "must be at most {max} (the underlay has MTU {underlay_mtu}, the VXLAN headers need {overhead} bytes)"
             ),
         )),
         Some(requested) => Ok(requested),
-        None if max < MIN_MTU => Err(conf.missing(
+        None if max < MIN_MTU => Err(conf.key_error(
             "mtu",
-            format!("cannot be derived: the underlay has MTU {underlay_mtu}, the VXLAN headers need {overhead} bytes"),
+            format!("cannot be derived: underlay MTU {underlay_mtu} minus {overhead} for VXLAN is below {MIN_MTU}"),
         )),
         None => Ok(max),
     }

@@ -40,7 +40,7 @@ pub(crate) fn check_port(request: &Request, context: &Context<'_>, vxlan: &Vxlan
     // Look for another program's socket on the port only for `cnm status`, not for a runtime's STATUS. The socket of a
     // deleted VXLAN device lingers for a moment, and this false alarm would mark the runtime's node as not ready.
     if devices.is_empty() && request.asks_for_all_problems() && is_bound(context, vxlan) {
-        return refuse("another program".into(), &format!("stop it (`ss -lunp sport = :{port}` names it)"));
+        return refuse("another program".into(), &format!("stop that program (see `ss -lunp sport = :{port}`)"));
     }
     Ok(())
 }

@@ -196,7 +196,7 @@ fn check_host_prefix(range: &Node<'_>, subnet: IpNet, prefix: Option<u8>) -> Res
     if prefix <= subnet.prefix_len() || prefix + 2 > bits {
         let what = format!("expected a prefix longer than the subnet's ({subnet}) and shorter than /{}", bits - 1);
         return Err(range.invalid_value("hostPrefix", what).with_details(
-            "`hostPrefix` is the size of the range that each host gets; or set rangeStart and rangeEnd instead",
+            "`hostPrefix` is the prefix length of each host's range; correct it, or set rangeStart and rangeEnd",
         ));
     }
     Ok(prefix)

@@ -61,7 +61,7 @@ impl UnderlayConf {
         if let (Some(address), Some(local)) = (address, local)
             && address != local
         {
-            return Err(conf.invalid_value("local", format!("differs from the address in `underlay`, {address}")));
+            return Err(conf.invalid_value("local", format!("expected the address in `underlay` ({address})")));
         }
 
         let local = local.or(address);
@@ -136,7 +136,7 @@ impl UnderlayConf {
             return Err(request
                 .conf()
                 .key_error("group", "`underlay` must be an interface")
-                .with_details("set it to the interface on which this host joins the multicast group"));
+                .with_details("set underlay to the interface on which this host joins the multicast group"));
         }
 
         let routes = look_up_routes(host, peers)?;
