@@ -67,7 +67,7 @@ impl FirewallSettings {
     fn parse(text: &str) -> Result<Self, Error> {
         // Do not treat an empty file as the defaults: an editor truncates the file for a moment while saving.
         if text.trim().is_empty() {
-            return Err(Error::config("the file is empty; write {} for the defaults, or delete it"));
+            return Err(Error::config("the file is empty; to use the defaults, delete it or write {} into it"));
         }
         let document = Json::parse(text.as_bytes()).map_err(|error| {
             error.with_details(format!("expected JSON like {{\"{ACCEPT_PUBLISHED_PORTS}\": false}}"))

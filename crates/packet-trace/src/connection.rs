@@ -171,9 +171,9 @@ impl Client<'_> {
             // send: the diagnosis explains why the reply is missing.
             let _ = send_raw(hop.namespace, headers.destination.ip(), headers.source.ip(), &probe.reply_to(&headers))?;
             wait_for_end(&mut session)?;
-            session
-                .blind_spots
-                .push("the UDP server's own reply: it ignores the probe, so cnm has replied in its place".into());
+            session.blind_spots.push(
+                "the UDP server's own reply: the server ignores the probe, so cnm has replied in its place".into(),
+            );
             diagnosis.reply_hops = session.path(Role::Reply);
         }
 

@@ -160,7 +160,7 @@ pub(crate) fn find_uplink(host: &Namespace, source: IpAddr, destination: IpAddr)
         Error::config(format!(
             "the host has no route to {source}, so it is unknown where packets from that address arrive"
         ))
-        .with_details("name the interface with --interface")
+        .with_details("specify the incoming interface with --interface")
     })
 }
 

@@ -68,7 +68,7 @@ pub fn listen(path: &Path, replace: Replace) -> io::Result<UnixListener> {
         Replace::IfStale => match UnixStream::connect(path) {
             Ok(_) => {
                 let message = format!(
-                    "another process is already listening on {}; `ss -xlp` names it: stop it, or use another \
+                    "another process is already listening on {}; stop that process (see `ss -xlp`), or use another \
                      socket path",
                     path.display()
                 );

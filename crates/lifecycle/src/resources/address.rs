@@ -111,7 +111,7 @@ pub(crate) fn are_competing(one: IpNet, other: IpNet) -> bool {
 pub(crate) fn different_address(name: &str, wanted: IpNet, other: IpNet) -> Error {
     Error::config(format!("failed to set bridge addr: {name:?} already has an IP address different from {wanted}"))
         .with_details(format!(
-            "it has {other}: remove that with \"ip address del {other} dev {name}\", use another bridge, or set forceAddress"
+            "it has {other}: run \"ip address del {other} dev {name}\", use another bridge, or set forceAddress"
         ))
 }
 

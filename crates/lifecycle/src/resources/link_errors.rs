@@ -166,7 +166,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
         None => format!("the macvlan {}", sibling.name.escape_debug()),
     };
     Some(Error::config(format!("mode passthru: {} is already in use by {who}", parent.name)).with_details(
-        "a macvlan in mode passthru must be the only one on its parent; disconnect the other container, or use another mode",
+        "a macvlan in mode passthru must be the only one on its parent; disconnect the other container or \
+         delete the other macvlan, or use another mode for both",
     ))
 }
 
@@ -205,8 +206,8 @@ fn unsuitable_parent(session: &mut Session<'_>, spec: &LinkSpec, parent: &Parent
 pub(crate) fn not_ethernet(kind: &LinkKind, parent: &str) -> Error {
     let kind = kind.name();
     Error::internal(format!("failed to create {kind}: the kernel does not take {parent} as master")).with_details(
-        "the master must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); name another one as \
-         master, see: ip -d link show",
+        "the master must be an Ethernet interface (not lo, a tunnel, WireGuard or ppp); set `master` to \
+         one from: ip -d link show",
     )
 }
 

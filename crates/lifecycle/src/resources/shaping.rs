@@ -131,10 +131,10 @@ fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Er
     let ifname = &shaping.owner.ifname;
     if shaping.ports.is_empty() {
         return Err(Error::config("no interfaces provided")
-            .with_details("prevResult.interfaces lists no host interface; list bandwidth after bridge or ptp"));
+            .with_details("prevResult.interfaces has no host interface; use `bandwidth` only after bridge or ptp"));
     }
     let sandbox_end = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
-    let advice = "only a veth can be limited: list the `bandwidth` plugin after bridge or ptp";
+    let advice = "the `bandwidth` plugin needs a veth pair with one end on the host: use it only after bridge or ptp";
     let sandbox_end =
         sandbox_end.filter(|sandbox_end| sandbox_end.parent != 0 && sandbox_end.kind == LinkKind::Veth).ok_or_else(
             || Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice),
@@ -144,7 +144,7 @@ fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Er
     })?;
     if !shaping.ports.contains(&host_veth.name) {
         return Err(Error::config("no veth peer of container interface found in host ns").with_details(format!(
-            "the host's end of {ifname} is {}, and prevResult.interfaces names {}",
+            "the host's end of {ifname} is {}, but the host interfaces in prevResult are: {}",
             host_veth.name,
             shaping.ports.join(", ")
         )));

@@ -36,7 +36,7 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     let owner = &tuning.owner;
     let link = find_link(kernel, owner)?.ok_or_else(|| {
         Error::config(format!("Cannot find container link {}", owner.ifname))
-            .with_details("in `plugins`, list `tuning` after the plugin that creates the interface")
+            .with_details("in `plugins`, put `tuning` after the plugin that creates the interface")
     })?;
     save(kernel, tuning, &link)?;
     let changes = tuning.attributes.changes(&link);

@@ -14,5 +14,5 @@ pub(crate) fn check(session: &mut Session<'_>, name: &str, kind: &str) -> Result
         Some(_) => drift(format!("the interface {name}"), format!("is not a {kind}")),
         None => missing(format!("the {kind} {name}")),
     };
-    Err(error.with_details(format!("create the {kind}, or name one that exists; see: ip link show type {kind}")))
+    Err(error.with_details(format!("create a {kind}, or use an existing one; see: ip link show type {kind}")))
 }

@@ -128,7 +128,8 @@ fn find_differences(
     let mut differences = Vec::new();
     if is_forbidden(accepts[0].family())? {
         if !plan_deletion(tables, accepts)?.is_empty() {
-            differences.push(format!("accepts {}, although the table is in forbiddenTables", accepts[0].subnet));
+            differences
+                .push(format!("cnm's rules accept {}, although the table is in forbiddenTables", accepts[0].subnet));
         }
         return Ok(differences);
     }

@@ -145,7 +145,7 @@ impl IptablesForward {
             return Ok(correction);
         };
 
-        correction.differences.push(format!("the rule of chain {FORWARD} that leads to {INBOUND} is {problem}"));
+        correction.differences.push(format!("the rule of chain {FORWARD} that jumps to {INBOUND} is {problem}"));
         if self.default.refuses {
             new_rules.push(self.jump_to_inbound());
         }

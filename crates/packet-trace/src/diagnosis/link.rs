@@ -158,7 +158,7 @@ fn examine_neighbour(
         && receiver_namespace.links.values().all(|link| link.mac != Some(mac))
     {
         let text = format!(
-            "the neighbour entry for {next_hop} on {place} is {mac}, which {} does not have",
+            "the neighbour entry for {next_hop} on {place} has the MAC address {mac}, which {} does not have",
             receiver_namespace.name
         );
         let advice = format!("run {}: ip neighbour delete {next_hop} dev {}", namespace.place(), link.name);

@@ -100,7 +100,7 @@ pub(super) fn explain(hop: &Hop<'_>, origin: &Namespace) -> Result<Cause, Error>
         .unwrap_or(Cause::new(CauseKind::Untraced, text).with_advice("examine `ip xfrm policy` and `ip rule` there")))
 }
 
-const FORWARDING_ADVICE: &str = "switch forwarding on, also in the file or program that has switched it off";
+const FORWARDING_ADVICE: &str = "switch forwarding on, and correct the file or program that has switched it off";
 
 /// Explains why `namespace` finds no route for a packet. `origin` is the namespace that has sent the packet.
 pub(crate) fn explain_missing_route(

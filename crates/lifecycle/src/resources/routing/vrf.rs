@@ -26,7 +26,7 @@ pub(crate) fn join(session: &mut Session<'_>, config: &VrfPort) -> Result<(), Er
     let Vrf { index: vrf, table } = ensure(session, config)?;
     let Some(link) = session.link(Netns::Sandbox, &config.link)? else {
         return Err(Error::internal(format!("could not get link by name {}", config.link))
-            .with_details("list the `vrf` plugin after the plugin that creates the interface"));
+            .with_details("in `plugins`, put the `vrf` plugin after the plugin that creates the interface"));
     };
 
     // Joining a VRF deletes the link's routes and IPv6 addresses, so collect them now and add them again below. If an

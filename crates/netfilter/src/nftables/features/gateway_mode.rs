@@ -133,7 +133,7 @@ const fn kind(
         base: &BASE,
         rules,
         elements,
-        purpose: "limit connections to {device}",
+        purpose: "apply the gateway mode of {device}",
         conflict: "chain {other} of {networks} applies another gateway mode; \"gatewayModeIPv4\" and \
                    \"gatewayModeIPv6\" must be the same for all networks on a bridge, and cannot change while \
                    containers are connected",
