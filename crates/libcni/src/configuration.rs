@@ -84,7 +84,7 @@ impl NetworkConfig {
         }
         if plugins.is_empty() {
             return Err(Error::config(format!(
-                "no plugins: add them to the list \"plugins\", or to the directory {name}"
+                "no plugins: add them to the list \"plugins\", or to the directory {name} next to this file"
             )));
         }
 
@@ -174,7 +174,7 @@ impl NetworkConfig {
             let known: Vec<&str> = Version::ALL.iter().map(|version| version.as_str()).collect();
             let msg = format!("network {}: cniVersion {:?} is unknown", self.name, self.version);
             Error::new(Code::IncompatibleVersion, msg)
-                .with_details(format!("change it to one of these: {}", known.join(", ")))
+                .with_details(format!("change cniVersion to one of these: {}", known.join(", ")))
         })
     }
 

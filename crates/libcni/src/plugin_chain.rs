@@ -169,8 +169,9 @@ impl<'a> PluginChain<'a> {
         let version = self.version;
         if version < Version::V0_4_0 {
             let msg = format!("network {name} cannot be checked: that needs cniVersion 0.4.0, it has {version}");
-            return Err(Error::new(Code::IncompatibleVersion, msg)
-                .with_details("change cniVersion in the network's file, and connect the container again"));
+            return Err(Error::new(Code::IncompatibleVersion, msg).with_details(
+                "for CHECK, set cniVersion to 0.4.0 or later in the network's file; then connect the container again",
+            ));
         }
         if self.network.disable_check {
             return Ok(false);

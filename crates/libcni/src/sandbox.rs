@@ -101,7 +101,7 @@ impl Sandbox {
             SandboxError::Missing => (
                 format!("there is no sandbox {name} ({path} does not exist)"),
                 format!(
-                    "create it with `cnm sandbox create {name}`, or name the network namespace as /proc/PID/ns/net \
+                    "create it with `cnm sandbox create {name}`, or pass the network namespace as /proc/PID/ns/net \
                      (`docker inspect` and `podman inspect` show the PID)"
                 ),
             ),

@@ -51,7 +51,7 @@ fn check_address(
     {
         let msg = format!("{key}: this host does not have the address {address}, so {effect}");
         let error = Error::new(Code::LimitedConnectivity, msg)
-            .with_details("add the address to an interface, or create the network with one that `ip address` shows");
+            .with_details("add the address to an interface, or create the network with an address from `ip address`");
         return Err(replace_key_with_option(error, &network.metadata.options, None));
     }
     Ok(())

@@ -22,7 +22,10 @@ pub const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 pub fn parse_mac(text: &str) -> Result<Mac, String> {
     match text.parse() {
         Ok(mac) if Mac::is_assignable(mac) => Ok(mac),
-        Ok(_) => Err("an interface cannot have a multicast address: the first byte must be even, like 02".into()),
+        Ok(_) => {
+            Err("an interface cannot have a multicast address or only zeros; the first byte must be even, like 02"
+                .into())
+        }
         Err(_) => Err("expected a MAC address like 02:00:00:00:00:07".into()),
     }
 }

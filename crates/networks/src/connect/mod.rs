@@ -145,8 +145,7 @@ fn check_network_none_is_alone(
     let Some(Attachment { network: other, .. }) = conflict else { return Ok(()) };
     let sandbox = &target.selector.sandbox;
     let msg = format!("{sandbox} is connected to network {other}, which cannot be combined with {}", network.name);
-    Err(Error::new(Code::InvalidEnvironment, msg)
-        .with_details(format!("disconnect it first with `cnm disconnect {other} {sandbox}`")))
+    Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!("first run `cnm disconnect {other} {sandbox}`")))
 }
 
 /// Checks that each requested address is in a subnet of the network, and is not used by a container on this host.
@@ -384,7 +383,7 @@ pub fn check(runtime: &Runtime, selector: &Selector) -> Result<Checked, Error> {
         && let Some(order) = GatewayOrder::for_sandbox_of(&attachment, &attachments)
         && let Some(difference) = order.find_difference()?
     {
-        return Err(difference.with_details("`cnm repair` restores the order"));
+        return Err(difference.with_details("`cnm repair` restores the order of the default routes"));
     }
 
     // Send test packets to find out whether a firewall cuts the container off. Fail only if a chain's policy or

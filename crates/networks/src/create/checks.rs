@@ -175,7 +175,7 @@ fn free_ipv4_subnet(runtime: &Runtime, name: &str, driver: Driver, used: &[UsedS
     }
     subnet.ok_or_else(|| {
         Error::config(format!("there is no free subnet in the address pools ({})", pools.names())).with_details(
-            "choose one with --subnet, or add a pool to /etc/cni/cnm.toml (see cnm network create --help)",
+            "choose a subnet with --subnet, or add a pool to /etc/cni/cnm.toml (see cnm network create --help)",
         )
     })
 }

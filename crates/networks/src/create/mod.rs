@@ -276,7 +276,7 @@ fn refuse_address_flags(new: &NewNetwork, flags: &CreateOptions, families: Famil
 /// Assigns each gateway and range of the command line to the subnet that contains it.
 fn assign_gateways_and_ranges(flags: &CreateOptions, subnets: &mut [NewSubnet]) -> Result<(), Error> {
     let not_in_subnet_error = |what: String| {
-        Error::config(format!("{what} is not in a subnet of the network")).with_details("name its subnet with --subnet")
+        Error::config(format!("{what} is not in a subnet of the network")).with_details("add its subnet with --subnet")
     };
     for gateway in &flags.gateway {
         let subnet = subnets.iter_mut().find(|subnet| subnet.subnet.contains(gateway));

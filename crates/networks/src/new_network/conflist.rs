@@ -216,7 +216,10 @@ impl NewNetwork {
         plugin.extend(options.keys.clone());
         if self.driver == Driver::UnmanagedBridge && !plugin.contains_key("bridge") {
             let error = Error::config("option mode=unmanaged: the network needs the name of a bridge that exists");
-            return Err(NetworkError::of_options(&["mode"], error.with_details("name it with --interface-name")));
+            return Err(NetworkError::of_options(
+                &["mode"],
+                error.with_details("specify the bridge with --interface-name"),
+            ));
         }
         Ok(plugin.into())
     }

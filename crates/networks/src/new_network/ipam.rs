@@ -197,7 +197,7 @@ impl NewNetwork {
                 Err(Error::config(format!("--aux-address {address} {why}")).with_details(advice))
             };
             let Some(subnet) = self.subnets.iter().find(|new| new.subnet.contains(address)) else {
-                return refuse("is not in a subnet of the network", "name its subnet with --subnet");
+                return refuse("is not in a subnet of the network", "add its subnet with --subnet");
             };
             if self.driver == Driver::Overlay && subnet.overlay_gateway(*address, host_prefix) == Some(*address) {
                 let advice = "each host uses the first address of its range as gateway; reserve another address";
@@ -205,7 +205,7 @@ impl NewNetwork {
             }
             let gateway = subnet.gateway.or_else(|| first_address(subnet.subnet));
             if self.driver != Driver::Overlay && self.driver.is_routed_by_host() && gateway == Some(*address) {
-                return refuse("is the gateway, which this host has", "choose another --gateway");
+                return refuse("is the gateway, which this host has", "choose another --gateway or --aux-address");
             }
 
             if !ipam[AUX_ADDRESSES][name].is_null() {

@@ -161,7 +161,7 @@ fn examine_ports_of_exited_containers(
             && reported.insert(&holder.container_id)
         {
             let advice =
-                format!("the host port still leads to the ended container; run: cnm prune {}", exited.holder.network);
+                format!("the port is still forwarded to the ended container; run: cnm prune {}", exited.holder.network);
             let waiting = describe(holder);
             let exited = describe(exited.holder);
             let error =

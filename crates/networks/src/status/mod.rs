@@ -100,7 +100,7 @@ pub fn examine_host(runtime: &Runtime) -> Result<Report, Error> {
     for (file, reason) in stored.invalid_files {
         let severity = invalid_file_severity(runtime, &file, &networks);
         let msg = format!("{} cannot be used: {reason}", file.display());
-        report.findings.add(Problem::new(severity, msg, "correct or delete it"));
+        report.findings.add(Problem::new(severity, msg, format!("correct the error, or delete {}", file.display())));
     }
 
     let is_agent_down = report.add_cluster(&networks);
@@ -279,7 +279,7 @@ impl Report {
         if self.default_drop_chains.iter().any(|chain| chain.has_ufw) && netfilter::is_settings_upgrade_pending() {
             let msg = "cnm before 0.4.0 has opened published ports in ufw with rules that the next reboot deletes";
             let advice = "run `cnm upgrade`; on a Kubernetes node, host ports will be open to all clients instead: \
-                          to limit a port, add a `ufw route deny` rule after your `ufw route allow` rules";
+                          to admit only some clients, add a `ufw route deny` rule after your `ufw route allow` rules";
             self.findings.add(Problem::warning(msg, advice));
         }
         self.default_drop_chains.retain(DefaultDropChain::has_ports);

@@ -123,7 +123,7 @@ pub(crate) fn invalid_file_advice(runtime: &Runtime, argument: &str) -> Option<S
     let (file, reason) = invalid_files.iter().find(|(file, _)| {
         guess_network_names(file).iter().any(|name| name == argument || is_prefix_of(argument, &network_id(name)))
     })?;
-    Some(format!("its file {} cannot be used: {reason}; correct the file, or delete it", file.display()))
+    Some(format!("its file {0} cannot be used: {reason}; correct the error, or delete {0}", file.display()))
 }
 
 /// Returns the names that the network in an invalid file may have: the values of its `name` keys. If there is no such
