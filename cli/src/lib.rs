@@ -82,7 +82,8 @@ fn run_command(command: Command, units: &[(&str, &str)]) -> Result<Output, Error
         }
         Command::Man { directory } => {
             arguments::write_manual(&directory).map_err(|error| {
-                Error::io("write the manual pages to", &directory, error).with_details("create the directory first")
+                Error::io("write the manual pages to", &directory, error)
+                    .with_details("the directory must exist and be writable")
             })?;
             Ok(Output::new(String::new(), json!({"directory": directory})))
         }

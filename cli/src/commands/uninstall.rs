@@ -37,7 +37,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     if !installation.exists() && (root.is_some() || !is_packaged()) {
         let msg = format!("`cnm install` has recorded no installation in {}", installation.locate(bin_dir).display());
         return Err(Error::config(msg).with_details(
-            "if cnm is installed in another directory, pass it with --bin-dir. If you copied cnm's files by hand, \
+            "if cnm is installed in another directory, give its path in --bin-dir. If you copied cnm's files by hand, \
              or installed version 0.1.0, run `cnm install` first: it records which files to remove",
         ));
     }

@@ -73,7 +73,7 @@ pub(crate) fn is_default_plugin_dir(directory: &Path) -> bool {
 fn escape_directory(directory: &Path) -> Result<String, Error> {
     let is_special = |character: char| character.is_control() || "\"'\\$:".contains(character);
     let text = directory.to_str().filter(|text| !text.contains(is_special)).ok_or_else(|| {
-        Error::config(format!("systemd units cannot name the directory {}", directory.display()))
+        Error::config(format!("systemd units cannot contain the path {}", directory.display()))
             .with_details("choose a path without quotation marks, backslashes, colons and $")
     })?;
     Ok(text.trim_end_matches('/').replace('%', "%%"))

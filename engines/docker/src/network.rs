@@ -211,8 +211,10 @@ pub(crate) fn find_by_subnet(subnet: IpNet) -> Result<Option<DockerNetwork>, Err
 
     let Some((file, error)) = damaged else { return Ok(None) };
     let id = file.file_stem().unwrap_or_default().to_string_lossy();
-    Err(error
-        .with_details(format!("remove that network with `docker network rm {}`, and create it again", short_id(&id))))
+    Err(error.with_details(format!(
+        "remove this file's network with `docker network rm {}`, and create it again",
+        short_id(&id)
+    )))
 }
 
 /// Returns a network's CNI configuration. If the network's file has no name yet, fetches the name, IP ranges and labels

@@ -35,7 +35,7 @@ const REFUSED_OPTIONS: [(&[&str], &str); 3] = [
     ),
     (
         &[INTERFACE_PREFIX],
-        "name the interface of a container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
+        "set the name per container: --network name=NAME,driver-opt=com.docker.network.endpoint.ifname=net0",
     ),
 ];
 

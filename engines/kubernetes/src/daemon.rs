@@ -78,7 +78,8 @@ impl Daemon {
 
 /// Runs a short command, and returns its output. If the command fails, the error is its stderr.
 pub async fn run_command(binary: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(binary).args(arguments).output().await.with_context(|| format!("start {binary}"))?;
+    let output =
+        Command::new(binary).args(arguments).output().await.with_context(|| format!("cannot start {binary}"))?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "));
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -32,7 +32,7 @@ pub fn install(source: &Path, target: &Path) -> anyhow::Result<()> {
     for (binary, names) in BINARIES {
         for name in names {
             copy_atomically(&source.join(binary), &temporary, &target.join(name), modified)
-                .with_context(|| format!("install {name} in {}", target.display()))?;
+                .with_context(|| format!("cannot install {name} in {}", target.display()))?;
         }
     }
     Ok(())

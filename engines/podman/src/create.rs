@@ -50,7 +50,7 @@ pub(crate) fn create(runtime: &Runtime, driver: Driver, request: Value) -> Resul
     let mut options = network.options.clone().unwrap_or_default();
     if options.contains_key(INTERFACE_PREFIX) {
         return Err(Error::config(format!("option {INTERFACE_PREFIX}: podman chooses the names of interfaces"))
-            .with_details("name the interface of a container: podman run --network NETWORK:interface_name=net0"));
+            .with_details("set the name per container: podman run --network NETWORK:interface_name=net0"));
     }
 
     // Add the default options from `/etc/cni/cnm.toml`. `choices` decides which of them apply to this network.

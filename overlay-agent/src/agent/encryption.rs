@@ -66,7 +66,7 @@ impl Encryption {
         }
 
         let reason = self.tunnels.as_ref().err()?;
-        let what = format!("this host cannot encrypt it: {reason}");
+        let what = format!("this host cannot encrypt the network: {reason}");
         let advice = "encryption needs the kernel module `wireguard` and a `key` in the agent's configuration; correct \
                       the cause, then run: systemctl restart overlay-agent";
         Some(network_problem(request.vni, &request.definition.name, host, &what, advice))

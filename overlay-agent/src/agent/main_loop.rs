@@ -296,8 +296,8 @@ impl<'a> Agent<'a> {
             if network.vtep != agent_address && self.state.local_source(vni) == Some(LocalSource::Default) {
                 let what = format!("its tunnels use {}, but the agent uses {agent_address}", network.vtep);
                 let advice = "a network keeps its tunnel address while any host has containers in it, or runs version \
-                              0.1.0. To change it, remove the network on all hosts and create it again. To keep it, \
-                              set the network's option `local`";
+                              0.1.0. To change the address, remove the network on all hosts and create it again. \
+                              To keep the address, set the network's option `local`";
                 problems.push(network_problem(vni, &network.definition.name, &self.process.config.name, &what, advice));
             }
         }

@@ -27,7 +27,7 @@ type Labels = Vec<(&'static str, String)>;
 /// If the TCP port is in use.
 pub async fn serve(address: SocketAddr, client: Client) -> anyhow::Result<()> {
     let listener =
-        TcpListener::bind(address).await.with_context(|| format!("open TCP port {address} for the metrics"))?;
+        TcpListener::bind(address).await.with_context(|| format!("cannot open TCP port {address} for the metrics"))?;
     tokio::spawn(async move {
         loop {
             match listener.accept().await {

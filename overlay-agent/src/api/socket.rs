@@ -75,7 +75,7 @@ impl Server {
     /// If another agent runs on this host, or the socket cannot be created.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let lock = lock(&path.with_extension("lock"))?;
-        let listener = bind(path).with_context(|| format!("create the socket {}", path.display()))?;
+        let listener = bind(path).with_context(|| format!("cannot create the socket {}", path.display()))?;
 
         let (sender, requests) = mpsc::channel(1);
         let client = Client(sender);

@@ -157,7 +157,7 @@ fn check_network(request: &AdmitRequest, members: &Members, claims: &Claims) -> 
 /// Returns the problem that this host and another host assign addresses from the same range.
 fn duplicate_subnet_problem(request: &AdmitRequest, host: &str, subnet: IpNet) -> Problem {
     let what = format!("{host} assigns addresses from {subnet}, too");
-    let advice = "if the configuration has a range of addresses (`--ip-range`), use another one on each host; \
+    let advice = "if the configuration has a range of addresses (`--ip-range`), use a different range on each host; \
                   otherwise, install the same version of the plugins and of overlay-agent on this host";
     network_problem(request.vni, &request.definition.name, host, &what, advice)
 }
@@ -222,7 +222,7 @@ fn refuse_exhausted(request: &AdmitRequest, members: &Members, Exhausted(subnet)
     if !down.is_empty() {
         let names: Vec<&str> = down.iter().take(MAX_NAMES).map(|host| host.name.as_str()).collect();
         let listed = short_list(down.iter().map(|host| &host.name), MAX_NAMES);
-        what.push_str(&format!(", and {} of these hosts are down: {listed}", down.len()));
+        what.push_str(&format!(", and these hosts are down: {listed}"));
         advice = format!("if they do not return, run: cnm cluster rm {}; or {advice}", names.join(" "));
     }
     refuse(request, &members.this, &what, &advice)

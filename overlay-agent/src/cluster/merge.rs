@@ -151,7 +151,7 @@ impl<'a> Owners<'a> {
                 host_label(host, this)
             ),
             _ => format!(
-                "if the container has moved, delete it on {loser_host}; otherwise give one of the two another address"
+                "if the container has moved, delete it on {loser_host}; otherwise change one endpoint's address"
             ),
         };
 

@@ -158,7 +158,7 @@ pub(super) fn find_host_inside_subnet(vni: Vni, definition: &LinkSettings, membe
             .find_map(|address| Some((address, definition.subnets.iter().find(|subnet| subnet.contains(&address))?)))?;
 
         let name = &host.record.name;
-        let what = format!("its subnet {subnet} contains {address}, the address of {name}, which would be cut off");
+        let what = format!("its subnet {subnet} contains {address}, the address of {name}; that host would be cut off");
         Some(network_problem(vni, &definition.name, name, &what, "create the network with another --subnet"))
     })
 }

@@ -229,7 +229,7 @@ pub(super) fn ports(
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
         let what = format!("port {}/{protocol}{more} of this host {verb} to {taken_by}", numbers[0]);
-        let advice = "connections to this host do not reach the containers of the network; publish another port";
+        let advice = format!("on this host, such a port does not reach the containers of {name}; publish another port");
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });
     (ports, problems.collect())

@@ -34,7 +34,7 @@ impl Fault {
                 let further_advice = if network.encrypted {
                     "If a firewall drops pings, accept ICMPv6 echo requests"
                 } else {
-                    "If that fails, run `cnm overlay` on that host: it may have another address, or be behind NAT"
+                    "If this lasts, run `cnm overlay` on the other host: it may have a new address, or be behind NAT"
                 };
                 (what, format!("{}. {further_advice}", firewall_advice(network)))
             }

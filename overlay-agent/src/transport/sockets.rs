@@ -48,7 +48,7 @@ async fn bind(address: SocketAddr) -> anyhow::Result<UdpSocket> {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < RELEASE_TIMEOUT => {
                 tokio::time::sleep(RELEASE_TIMEOUT / 100).await;
             }
-            bound => break bound.with_context(|| format!("open UDP port {address}"))?,
+            bound => break bound.with_context(|| format!("cannot open UDP port {address}"))?,
         }
     };
 

@@ -175,7 +175,7 @@ impl Enforcer {
         let mut written = Ok(());
         if self.needs_scan {
             let namespaces = self.cluster.namespaces_with_policies().map(String::as_str).collect();
-            written = policies::write_namespaces(&namespaces).with_context(|| format!("write to {NAMESPACES}"));
+            written = policies::write_namespaces(&namespaces).with_context(|| format!("cannot write to {NAMESPACES}"));
         }
         if !self.needs_pods() {
             self.table.delete()?;
@@ -207,7 +207,7 @@ impl Enforcer {
 
     fn write_rules(&mut self) -> anyhow::Result<()> {
         if self.needs_scan {
-            let scan = sandboxes::find(&self.cluster).context("find the pods of this node")?;
+            let scan = sandboxes::find(&self.cluster).context("cannot find the pods of this node")?;
             self.cluster.set_sandboxes(scan.by_link);
             self.pod_with_foreign_plugin = scan.with_foreign_plugin;
         }

@@ -44,7 +44,7 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
             );
             problems.push(Problem::warning(
                 msg,
-                "if you have uninstalled the program that added the plugin, delete that file; cnm writes it anew",
+                "if you have uninstalled the program that added the plugin, delete that conflist; cnm writes it anew",
             ));
         }
     }

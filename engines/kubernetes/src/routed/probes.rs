@@ -143,7 +143,7 @@ impl Probes {
         if !self.has_been_connected && !problems.iter().any(Problem::is_critical) {
             problems.push(Problem::critical(
                 "no other node has answered a ping yet",
-                "wait a few seconds: cnm keeps pinging, and then names the nodes that it cannot reach",
+                "wait a few seconds: cnm keeps pinging, and then reports the nodes that it cannot reach",
             ));
         }
         problems

@@ -39,7 +39,7 @@ const PODS_INTERVAL: Duration = Duration::from_secs(10);
 const ROUTES_PAUSE_FACTOR: u32 = 200;
 /// The longest pause between two checks of all of the kernel's routes to other nodes.
 const MAX_ROUTES_PAUSE: Duration = Duration::from_secs(60);
-const API_ADVICE: &str = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must name the API server";
+const API_ADVICE: &str = "kube-proxy must run, or KUBERNETES_SERVICE_HOST must be the API server's address";
 
 /// The cached result and the next due time of a check that is too expensive to run in every reconciliation round.
 struct PeriodicStep {
@@ -77,7 +77,7 @@ impl RoutedNode {
     pub fn new(settings: Settings) -> anyhow::Result<Self> {
         // Mark the saved list of namespaces with NetworkPolicies as outdated. The policies may have changed while no
         // daemon was running.
-        policies::mark_outdated().context("change the list of namespaces with NetworkPolicies")?;
+        policies::mark_outdated().context("cannot change the list of namespaces with NetworkPolicies")?;
         Ok(Self {
             router: Router::new(settings.routed(), Nodes::new())?,
             settings,
@@ -142,7 +142,7 @@ impl RoutedNode {
         };
 
         if node.advertisement.as_ref() == Some(&wiring.advertisement) {
-            match self.probes.run(wiring, self.router.nodes()).context("ping the other nodes") {
+            match self.probes.run(wiring, self.router.nodes()).context("cannot ping the other nodes") {
                 Ok(unreachable) => problems.extend(unreachable),
                 Err(error) => problems.push(critical(&error)),
             }
@@ -169,7 +169,7 @@ impl RoutedNode {
         // The installed configuration is still an overlay if the operator has just switched to a routed mode.
         let has_overlay = files::read_installed_conflist().as_ref().and_then(parse_overlay_settings).is_some();
         if has_overlay {
-            run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("remove the overlay")?;
+            run_command("cnm", &["network", "rm", "--force", NETWORK]).await.context("cannot remove the overlay")?;
             log::warn("removed the overlay; its pods have no network until they are deleted");
         }
         if self.router.nodes().get(&self.settings.node).is_none_or(|node| node.pod_cidrs.is_empty()) {

@@ -38,7 +38,7 @@ pub(crate) fn connect() -> anyhow::Result<Client> {
     config.connect_timeout = Some(REQUEST_TIMEOUT);
     // Wait longer than a watch request lasts, so that a watch without events does not time out.
     config.read_timeout = Some(Duration::from_secs((WATCH_SECONDS + 10).into()));
-    Client::try_from(config).context("create the Kubernetes API client")
+    Client::try_from(config).context("cannot create the Kubernetes API client")
 }
 
 /// Returns the configuration to watch the object `name`, or all objects if `name` is `None`.

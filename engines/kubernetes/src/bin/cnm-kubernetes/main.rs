@@ -45,7 +45,7 @@ async fn execute(arguments: &[&str]) -> anyhow::Result<()> {
     let settings = || Settings::parse(|name| env::var(name).unwrap_or_default());
     match arguments {
         ["install", target] => {
-            let binary = env::current_exe().context("find the binaries of the image")?;
+            let binary = env::current_exe().context("cannot find the binaries of the image")?;
             cnm_kubernetes::install::install(&binary.with_file_name(""), Path::new(target))
         }
         ["run"] => run(&settings()?).await,
@@ -93,7 +93,7 @@ fn prepare() -> anyhow::Result<()> {
     // kubelet creates the lock files readable by all users, who could then lock them and block the plugins.
     for lock in LOCKS {
         fs::set_permissions(lock, Permissions::from_mode(0o600))
-            .with_context(|| format!("set the mode of {lock} to 0600"))?;
+            .with_context(|| format!("cannot set the mode of {lock} to 0600"))?;
     }
     Ok(())
 }

@@ -135,7 +135,7 @@ impl Reporter {
 
         let unready_reason = problems.iter().find(|problem| problem.is_critical()).map(ToString::to_string);
         files::report_readiness(unready_reason.as_deref())?;
-        pod_routes::status::write(&problems).context("write the state for `cnm status`")?;
+        pod_routes::status::write(&problems).context("cannot write the state for `cnm status`")?;
 
         self.logged_problems = problems;
         self.was_connected = is_connected;

@@ -43,7 +43,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
         tokio::select! {
             _ = terminate.recv() => break,
             error = agent.failure() => return Err(error),
-            changed = objects.changed() => changed.context("watch the API")?,
+            changed = objects.changed() => changed.context("cannot watch the API")?,
         }
         let current = objects.borrow_and_update().clone();
         failure.ok_or_log(configure(settings, current, &mut agent).await);

@@ -119,7 +119,9 @@ async fn report_policies(thread: PolicyThread) {
     while let Ok(report) = thread.report() {
         report.problems.iter().filter(|problem| !previous.contains(*problem)).for_each(log::warn);
         if !report.problems.is_empty() || !previous.is_empty() {
-            failure.ok_or_log(pod_routes::status::write(&report.problems).context("write the state for `cnm status`"));
+            failure.ok_or_log(
+                pod_routes::status::write(&report.problems).context("cannot write the state for `cnm status`"),
+            );
         }
         previous = report.problems;
         sleep(RETRY_PAUSE).await;

@@ -91,7 +91,7 @@ async fn follow_key(api: Api<core::Secret>, objects: watch::Sender<Objects>) {
     let mut secrets = pin!(watcher(api.clone(), api::watch_config(Some(SECRET))).default_backoff().applied_objects());
     let mut failure = LastFailure::default();
     while let Some(secret) = secrets.next().await {
-        let Some(secret) = failure.ok_or_log(secret.context("watch the Secret")) else { continue };
+        let Some(secret) = failure.ok_or_log(secret.context("cannot watch the Secret")) else { continue };
 
         if let Some(key) = key_of(&secret) {
             objects.send_modify(|objects| objects.key = Some(key));
