@@ -16,10 +16,11 @@ pub mod own_keys;
 pub mod parallel;
 pub mod plugin_chain;
 pub mod plugin_choice;
-pub mod plugin_kind;
 pub mod published_ports;
 pub mod repair;
 pub mod runtime;
 pub mod sandbox;
 pub mod views;
 pub mod warning;
+
+pub use model::plugin_kind;

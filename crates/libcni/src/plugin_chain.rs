@@ -116,7 +116,8 @@ impl<'a> PluginChain<'a> {
     /// the network. A configuration with its own `ipam.args` stays unchanged.
     fn enable_stable_addresses(&self, request: &mut Value) {
         let ipam = &request["ipam"];
-        if self.network.metadata.origin != Origin::Other && ipam["type"] == "host-local" && ipam["args"].is_null() {
+        let is_host_local = ipam["type"].as_str().map(PluginKind::from_name) == Some(PluginKind::HostLocal);
+        if self.network.metadata.origin != Origin::Other && is_host_local && ipam["args"].is_null() {
             request["ipam"]["args"] = json!({STABLE_ADDRESSES: true});
         }
     }

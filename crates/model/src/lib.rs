@@ -41,6 +41,7 @@ pub use description::driver::{
 };
 pub use description::host::Host;
 pub use description::host_device::{host_device, is_attached_by_cnm};
+pub use description::plugin_kind;
 pub use description::resource::{BridgeEntries, Resource, SharedResource, Sysctl};
 pub use dns::{DnsEntry, DnsServer, is_domain_name};
 pub use firewall::backend::Backend;

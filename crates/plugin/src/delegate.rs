@@ -16,6 +16,7 @@ use std::time::Duration;
 use cni::json::{Json, Node};
 use cni::{AddResult, Attachment, Command, Error, Plugin, REPAIR, Request};
 use lifecycle::Ipam;
+use model::plugin_kind::PluginKind;
 use system::file::copy_identity;
 use system::process::{Call, Limits, own_path, run};
 
@@ -222,7 +223,7 @@ impl Ipam for Delegate<'_> {
     }
 
     fn is_dhcp(&self) -> bool {
-        self.program.file_name().is_some_and(|name| name == "dhcp")
+        self.program.file_name().is_some_and(|name| PluginKind::from_name(&name.to_string_lossy()) == PluginKind::Dhcp)
     }
 
     fn repair(&self) -> Option<Result<(), Error>> {

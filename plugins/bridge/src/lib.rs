@@ -17,6 +17,7 @@ use cni::{AddResult, Error, Interface, Ip, Request};
 pub use conf::{Bridge, OtherHosts};
 use ipnet::IpNet;
 use model::interface::{Dad, main_address};
+use model::plugin_kind::PluginKind;
 use model::{
     Address, Context, Driver, Endpoint, EndpointLinks, Family, Intent, Join, LinkKind, LinkSpec, Mac, Need, Netns,
     Network, Owner, Peer, PortFlags, Resource, RoutingRule, SharedResource, VlanRange, network_group,
@@ -263,17 +264,17 @@ impl Bridge {
     /// - A bridge without gateway may be connected to a LAN, whose switches remember where a MAC address was.
     /// - A DHCP server knows the container by the MAC address with which it requested its IP address.
     fn mac_from_address(&self, lease: &AddResult) -> Option<Mac> {
-        let ipam = self.ipam.as_deref();
+        let ipam = self.ipam.as_deref().map(PluginKind::from_name);
         match (self.other_hosts, &lease.ips[..]) {
             _ if self.mac.is_some() => None,
             (OtherHosts::None, [Ip { address: IpNet::V4(address), .. }])
-                if self.is_gateway && ipam == Some("host-local") =>
+                if self.is_gateway && ipam == Some(PluginKind::HostLocal) =>
             {
                 Some(Mac::of_ip(address.addr().into()))
             }
             // If a daemon like `overlay-agent` distributes the MAC addresses, gratuitous ARP does not reach other
             // hosts. Their ARP caches stay valid only if an IP address always has the same MAC address.
-            (OtherHosts::ControlPlane, ips) if ipam != Some("dhcp") => main_address(ips).map(Mac::of_ip),
+            (OtherHosts::ControlPlane, ips) if ipam != Some(PluginKind::Dhcp) => main_address(ips).map(Mac::of_ip),
             _ => None,
         }
     }

@@ -10,6 +10,7 @@ use cni::json::{Json, Node};
 use cni::{Error, Request};
 use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use model::interface::first_address;
+use model::plugin_kind::PluginKind;
 use model::{Mac, default_host_prefix, preferred_host_subnet};
 
 /// The keys of `ipam` that describe a range.
@@ -75,7 +76,8 @@ impl Division<'_> {
     /// configuration needs no change, or the IPAM plugin is not host-local.
     pub(crate) fn apply(&self, request: &Request) -> Result<Option<Subnets>, Error> {
         let Some(ipam) = request.ipam()? else { return Ok(None) };
-        if !matches!(ipam.text("type")?, Some("host-local" | "host-local-ipam")) {
+        let kind = ipam.text("type")?.map(PluginKind::from_name);
+        if !matches!(kind, Some(PluginKind::HostLocal | PluginKind::HostLocalIpam)) {
             return Ok(None);
         }
 

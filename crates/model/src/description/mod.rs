@@ -6,4 +6,5 @@ pub(crate) mod driver;
 pub(crate) mod host;
 pub(crate) mod host_device;
 pub(crate) mod parent;
+pub mod plugin_kind;
 pub(crate) mod resource;

@@ -4,6 +4,7 @@
 use cni::json::{Json, Node};
 use cni::{AddResult, Ip, Request};
 use model::interface::first_address;
+use model::plugin_kind::PluginKind;
 
 /// Returns an IPAM result with each configured subnet of `host-local` and its gateway. The result is empty for other
 /// IPAM plugins.
@@ -13,7 +14,8 @@ use model::interface::first_address;
 pub(super) fn sample_lease(request: Option<&Request>, ipam_conf: Option<&Json>) -> AddResult {
     let mut lease = AddResult::default();
     let Some(ipam) = ipam_conf.map(Node::root).or_else(|| request?.ipam().ok()?) else { return lease };
-    if !matches!(ipam.text("type"), Ok(Some("host-local" | "host-local-ipam"))) {
+    let kind = ipam.text("type").unwrap_or_default().map(PluginKind::from_name);
+    if !matches!(kind, Some(PluginKind::HostLocal | PluginKind::HostLocalIpam)) {
         return lease;
     }
 

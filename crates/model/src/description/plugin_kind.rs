@@ -1,4 +1,4 @@
-//! The CNI plugins that `cnm` recognises by a configuration's `type`, for example to know whether a network gives its
+//! The CNI plugins that cnm recognises by a configuration's `type`, for example to know whether a network gives its
 //! containers a link.
 
 /// A known plugin or IPAM plugin, identified by the key `type`. The executable may be cnm's or another project's.
@@ -56,6 +56,7 @@ pub enum PluginKind {
 
 impl PluginKind {
     /// Returns the kind for a value of `type`. The value is a file name, so it is case-sensitive.
+    #[must_use]
     pub fn from_name(name: &str) -> Self {
         match name {
             "bandwidth" => Self::Bandwidth,
@@ -94,7 +95,8 @@ impl PluginKind {
     }
 
     /// Whether this is a main plugin that gives every container a link.
-    pub(crate) const fn always_creates_link(self) -> bool {
+    #[must_use]
+    pub const fn always_creates_link(self) -> bool {
         matches!(
             self,
             Self::Bridge
@@ -110,7 +112,8 @@ impl PluginKind {
     }
 
     /// Whether this is a main plugin that creates no link.
-    pub(crate) const fn never_creates_link(self) -> bool {
+    #[must_use]
+    pub const fn never_creates_link(self) -> bool {
         matches!(self, Self::Host | Self::Loopback | Self::Null)
     }
 }
