@@ -62,7 +62,7 @@ impl CacheContent {
         }
 
         for attachment in std::mem::take(&mut self.attachments) {
-            if saved_twice.contains(&interface(&attachment)) && attachment.is_of_multus() {
+            if saved_twice.contains(&interface(&attachment)) && attachment.is_from_multus() {
                 self.delegated.push(attachment);
             } else {
                 self.attachments.push(attachment);

@@ -151,7 +151,11 @@ the VXLAN device are deleted with the last container.";
         network.resources.push(SharedResource::Up { link: vxlan_name });
         // With the routing mesh (`ingress`) or Kubernetes pods, keep the network's links after the last local container
         // is gone: the host still forwards connections to containers on other hosts.
-        Network { lifetime: LinkLifetime::UntilLastEndpoint, stays: self.ingress || self.pod_network, ..network }
+        Network {
+            lifetime: LinkLifetime::UntilLastEndpoint,
+            outlives_endpoints: self.ingress || self.pod_network,
+            ..network
+        }
     }
 
     fn endpoint(&self, owner: &Owner, mac: Mac) -> Endpoint {

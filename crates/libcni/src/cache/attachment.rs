@@ -140,7 +140,7 @@ impl Attachment {
     }
 
     /// Whether the runtime has called Multus for this attachment.
-    pub(super) fn is_of_multus(&self) -> bool {
+    pub(super) fn is_from_multus(&self) -> bool {
         saved_plugin_kinds(&self.config).contains(&PluginKind::Multus)
     }
 

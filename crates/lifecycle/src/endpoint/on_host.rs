@@ -51,7 +51,7 @@ pub(crate) fn delete(
     }
     failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
     // `stays` is set for networks that the host needs even without endpoints, such as an overlay with `ingress`.
-    if !network.stays {
+    if !network.outlives_endpoints {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
     if let Some(link) = link {
@@ -131,7 +131,7 @@ pub(crate) fn remove_invalid(
         failures.add(bridge::entries::delete_stale(kernel, bridge));
     }
     failures.add(kernel.firewall().remove_invalid(PluginRules::Driver, name, valid));
-    if !network.stays {
+    if !network.outlives_endpoints {
         failures.add(delete_if_unused(kernel, name, network));
     }
     failures.into_result()

@@ -52,7 +52,7 @@ impl Mac {
 
     /// Returns whether this is an overlay gateway's address, as made by [`Mac::of_gateway`].
     #[must_use]
-    pub const fn is_of_gateway(self) -> bool {
+    pub const fn is_gateway_mac(self) -> bool {
         matches!(self.0, [0x02, b'v', ..])
     }
 

@@ -46,7 +46,7 @@ pub struct Network {
     /// needs them to forward published ports to other hosts.
     ///
     /// Once the network's configuration is removed, `cnm network rm` or `cnm prune` deletes the links and rules.
-    pub stays: bool,
+    pub outlives_endpoints: bool,
     /// Where DEL and GC look for the links of remaining endpoints. The shared objects are deleted when no endpoint
     /// remains.
     pub endpoint_links: EndpointLinks,

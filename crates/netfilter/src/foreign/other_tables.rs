@@ -93,7 +93,7 @@ impl ForwardChain {
     /// firewalld's second table, `firewalld_policy_drop`, is meant to drop everything during a reload and in panic
     /// mode.
     pub(crate) fn can_hold_native_rules(&self) -> bool {
-        !self.table.name.starts_with(FIREWALLD.name) && !self.is_of_iptables()
+        !self.table.name.starts_with(FIREWALLD.name) && !self.belongs_to_iptables()
     }
 
     /// Whether packets of a family pass the chain.
@@ -101,7 +101,7 @@ impl ForwardChain {
         self.table.family != if family.is_v6() { TableFamily::Ipv4 } else { TableFamily::Ipv6 }
     }
 
-    fn is_of_iptables(&self) -> bool {
+    fn belongs_to_iptables(&self) -> bool {
         self.table.name == "filter" && self.table.family != TableFamily::Inet && self.name == FORWARD
     }
 }

@@ -145,8 +145,8 @@ fn effect(rule: Attributes<'_>, verdict: Option<&Verdict>) -> Effect {
     // nft(8) puts an implicit protocol match before `reject with tcp reset` and `reject with icmp …`. Skip its two
     // expressions (a load and a comparison), so that they do not count as a condition of the rule.
     for (name, data) in expressions(rule).skip(if partial_rejection.is_some() { 2 } else { 0 }) {
-        let is_of_iptables = matches!(name, b"match\0" | b"target\0");
-        let name = if is_of_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name };
+        let belongs_to_iptables = matches!(name, b"match\0" | b"target\0");
+        let name = if belongs_to_iptables { data.find(NFTA_TARGET_NAME).unwrap_or_default() } else { name };
         match name {
             b"counter\0" | b"comment\0" | b"log\0" | b"LOG\0" | b"NFLOG\0" => {}
             b"immediate\0" if verdict.is_some() => {}

@@ -92,7 +92,7 @@ pub(crate) enum Value {
 }
 
 impl Value {
-    const fn is_of_map(self) -> bool {
+    const fn belongs_to_map(self) -> bool {
         matches!(self, Self::Verdict | Self::Data(_))
     }
 }
@@ -203,7 +203,7 @@ impl Set {
         batch.be32(NFTA_SET_FLAGS, flags);
         batch.be32(NFTA_SET_KEY_TYPE, key);
         batch.be32(NFTA_SET_KEY_LEN, length_of(self.key));
-        if self.value.is_of_map() {
+        if self.value.belongs_to_map() {
             batch.be32(NFTA_SET_DATA_TYPE, value);
             batch.be32(NFTA_SET_DATA_LEN, if let Value::Data(parts) = self.value { value_length(parts) } else { 0 });
         }
@@ -230,7 +230,7 @@ impl Set {
 
 impl fmt::Display for Set {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} of {}", if self.value.is_of_map() { "map" } else { "set" }, self.name, self.table)
+        write!(f, "{} {} of {}", if self.value.belongs_to_map() { "map" } else { "set" }, self.name, self.table)
     }
 }
 

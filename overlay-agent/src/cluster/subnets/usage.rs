@@ -35,7 +35,7 @@ impl Usage<'_> {
     /// Returns the MAC address of this host's gateway, which its containers have in their ARP caches.
     pub(in crate::cluster) fn gateway_mac(&self) -> Option<Mac> {
         let (mac, _) =
-            self.local?.endpoints.iter().find(|(mac, endpoint)| endpoint.is_gateway() && mac.is_of_gateway())?;
+            self.local?.endpoints.iter().find(|(mac, endpoint)| endpoint.is_gateway() && mac.is_gateway_mac())?;
         Some(*mac)
     }
 
