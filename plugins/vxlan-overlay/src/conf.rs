@@ -20,7 +20,7 @@ use crate::subnet::{Division, Subnets};
 use crate::underlay::{Underlay, UnderlayConf};
 
 /// The UDP port that IANA has assigned to VXLAN.
-const DEFAULT_PORT: u16 = 4789;
+const DEFAULT_PORT: u16 = agent_protocol::VXLAN_PORT;
 /// The largest VXLAN network identifier: it has 24 bits.
 const MAX_VNI: u32 = 0x00ff_ffff;
 /// The smallest MTU that the kernel accepts (`ETH_MIN_MTU`), in bytes.

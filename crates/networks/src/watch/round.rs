@@ -273,10 +273,7 @@ impl Round<'_> {
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
         let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
-        let mut names = networks.iter().take(MAX_NAMES_IN_LOG).copied().collect::<Vec<_>>().join(", ");
-        if networks.len() > MAX_NAMES_IN_LOG {
-            names.push_str(&format!(" and {} more networks", networks.len() - MAX_NAMES_IN_LOG));
-        }
+        let names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
 
         let cause = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
         let count = repaired.len();
