@@ -66,7 +66,7 @@ pub(crate) fn uninstall(runtime: &Runtime, arguments: &UninstallArguments) -> Re
     text += if installation.exists() {
         "cnm is uninstalled\n"
     } else {
-        "the files of cnm belong to a package; remove it: apt purge cnm, or dnf remove cnm\n"
+        "cnm's files belong to a package; remove it: apt purge cnm, or dnf remove cnm\n"
     };
     let json = json!({"networks": cleared.networks, "leftCluster": cleared.has_left_cluster, "restored": restored});
     Ok(Output::new(text, json))

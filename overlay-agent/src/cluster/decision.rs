@@ -4,6 +4,16 @@
 //! Normally, `network create` has written the definition to the catalog, the list of networks that all hosts replicate.
 //! The catalog is unreliable for hand-written configuration files, for older versions, and just after a removal. The
 //! definition is then chosen by a vote among the "copies": the settings that each host advertises for the overlay.
+//!
+//! For example, host A has created `shop` with the subnet 10.94.0.0/16. Host B then joins the cluster with its own
+//! `shop`, which has 10.20.0.0/16:
+//!
+//! 1. The catalog has A's subnet, so A's settings are the definition.
+//! 2. B's copy conflicts with the definition. ADD fails on B, and `cnm status` reports the difference on both hosts.
+//! 3. After `network rm shop` on B, `cnm connect` creates the network there from the definition.
+//!
+//! If A instead removes `shop` and creates it with other options, these replace the definition. A may do that because
+//! its earlier copy matched the definition (`may_replace`).
 
 use std::cmp::Reverse;
 

@@ -163,7 +163,7 @@ impl<'a> ResolvedSelector<'a> {
             };
             let names: Vec<&str> = saved.iter().map(|attachment| attachment.ifname.as_str()).collect();
             return Err(error.with_details(format!(
-                "it is connected by the interface {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
+                "it is connected through {}: use `cnm {command} {network} {sandbox} --ifname {other}{id}`",
                 names.join(", ")
             )));
         };

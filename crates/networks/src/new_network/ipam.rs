@@ -127,7 +127,7 @@ impl NewNetwork {
 pub(crate) fn dhcp_config(options: &ParsedOptions) -> Result<Value, NetworkError> {
     if !options.default_route {
         let error =
-            Error::config("option no_default_route: with --ipam-driver dhcp, the routes are those of the DHCP server")
+            Error::config("option no_default_route: with --ipam-driver dhcp, the routes come from the DHCP server")
                 .with_details("to prefer another network's default route, set a high metric: -o metric=1000");
         return Err(NetworkError::of_options(&["no_default_route"], error));
     }

@@ -56,7 +56,7 @@ impl Conflist {
                 return refuse(why, "leave out either --route or --ipam-driver none");
             }
             if kind_of(ipam) == PluginKind::Dhcp {
-                return refuse("with --ipam-driver dhcp, the routes are those of the DHCP server", "leave out --route");
+                return refuse("with --ipam-driver dhcp, the routes come from the DHCP server", "leave out --route");
             }
             let mut entry = json!({"dst": destination, "gw": gateway});
             if let Some(metric) = metric {

@@ -224,7 +224,7 @@ fn disconnect_and_check_name_the_interface_that_is_connected_instead() {
         let (line, command) = (line.replace("ID", WEB), command.replace("ID", WEB));
         let error = host.cnm_error(&line);
         assert!(
-            error.contains("is not connected to network net\n  it is connected by the interface net1: use "),
+            error.contains("is not connected to network net\n  it is connected through net1: use "),
             "{line}: {error}"
         );
         assert!(error.ends_with(&format!("`{command}`\n")), "{line}: {error}");

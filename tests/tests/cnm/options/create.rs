@@ -184,7 +184,7 @@ pub(super) fn any_ipam_driver() {
         ("--ipam-driver statik", "expected default, dhcp or none, or an IPAM plugin that is installed"),
         ("--ipam-driver static --ipv6", "this plugin has its own keys for addresses"),
         ("--ipam-driver static -o metric=7", "option metric: the IPAM configuration has no default route"),
-        ("--ipam-driver dhcp -o no_default_route", "the routes are those of the DHCP server"),
+        ("--ipam-driver dhcp -o no_default_route", "the routes come from the DHCP server"),
     ] {
         host.assert_refuses(&format!("network create {options} x"), error);
     }
