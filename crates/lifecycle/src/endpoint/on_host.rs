@@ -50,7 +50,7 @@ pub(crate) fn delete(
         failures.add_ignoring(&[ENODEV], replies);
     }
     failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
-    // `stays` is set for networks that the host needs even without endpoints, such as an overlay with `ingress`.
+    // The host needs some networks even without endpoints, such as an overlay with `ingress`.
     if !network.outlives_endpoints {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
