@@ -21,9 +21,11 @@ use libcni::sandbox::Sandbox;
 /// If the name exists or is not valid, or the kernel cannot create a network namespace.
 pub(crate) fn create(runtime: &Runtime, name: &str, style: Style) -> Result<Output, Error> {
     let path = named_netns::create(name).map_err(|error| {
-        let is_taken = error.kind() == io::ErrorKind::AlreadyExists;
-        let details = if is_taken { format!("remove it with `cnm sandbox rm {name}`") } else { String::new() };
-        Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: {error}")).with_details(details)
+        if error.kind() == io::ErrorKind::AlreadyExists {
+            return Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: it exists already"))
+                .with_details(format!("choose another name, or remove it with `cnm sandbox rm {name}`"));
+        }
+        Error::new(Code::InvalidNetns, format!("cannot create sandbox {name}: {error}"))
     })?;
     let path = path.to_string_lossy();
     // Delete the DNS files that an earlier sandbox of this name may have left in `/etc/netns`.

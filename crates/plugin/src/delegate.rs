@@ -58,7 +58,8 @@ fn find_with_metadata(path: &str, plugin_type: &str) -> Result<(PathBuf, Metadat
         .ok_or_else(|| {
             Error::internal(format!("failed to find plugin {plugin_type:?} in path [{}]", directories.join(" ")))
                 .with_details(format!(
-                    "install {plugin_type} into one of these directories, or add its directory to CNI_PATH"
+                    "check the spelling of \"type\" in the network configuration; if it is right, \
+                     install {plugin_type} into one of these directories, or add its directory to CNI_PATH"
                 ))
         })
 }

@@ -57,6 +57,15 @@ impl Error {
         Self::Broken { path: path.display().to_string(), reason }
     }
 
+    /// Returns advice on how to fix the error. May be empty.
+    fn advice(&self) -> &'static str {
+        match self {
+            Self::Unassignable { .. } => "choose another address in the subnet, or leave it out to get a free one",
+            Self::InSet { source, .. } => source.advice(),
+            _ => "",
+        }
+    }
+
     /// Returns the CNI error code.
     pub(crate) fn code(&self) -> Code {
         match self {
@@ -81,6 +90,6 @@ pub(crate) fn join(errors: &[Error]) -> String {
 
 impl From<Error> for cni::Error {
     fn from(error: Error) -> Self {
-        Self::new(error.code(), error.to_string())
+        Self::new(error.code(), error.to_string()).with_details(error.advice())
     }
 }

@@ -137,5 +137,6 @@ pub(crate) fn run_binary(arguments: &[&str]) -> Result<String, Error> {
     // contain the cluster key.
     let log = String::from_utf8_lossy(&output.stderr);
     let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty() && !line.contains(" |")).collect();
-    Err(Error::config(lines.join(": ")))
+    // Drop the log level, because cnm prints its own `error:`.
+    Err(Error::config(lines.join(": ").trim_start_matches("ERROR ")))
 }

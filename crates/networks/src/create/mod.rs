@@ -77,7 +77,9 @@ fn create_with_defaults(
     new.driver = new.driver.with_mode(&new.options)?;
     let driver = new.driver;
     let name = &new.name;
-    cni::validate_network_name(name)?;
+    cni::validate_network_name(name).map_err(|error| {
+        error.with_details(format!("{name:?}: use only a-z, A-Z, 0-9, `_`, `.` and `-`; begin with a letter or digit"))
+    })?;
     if flags.scope.as_ref().is_some_and(|scope| scope != "local") && driver != Driver::Overlay {
         let error = Error::config(format!("--scope: networks of the driver {} are on one host", driver.name()));
         return Err(error.with_details("use `-d overlay` for a network across hosts").into());

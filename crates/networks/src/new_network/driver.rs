@@ -133,6 +133,7 @@ pub fn parse_driver(text: &str) -> Result<Driver, String> {
         _ if WITHOUT_INTERFACE.contains(&text) => Err(format!("{expected} that connects containers, like ptp")),
         // Leak the name, so that `Driver` can be `Copy`. A process parses only a few driver names.
         _ if Runtime::from_environment().has_plugin(text) => Ok(Driver::Plugin(text.to_owned().leak())),
+        "cnm-overlay" => Err("in cnm, this driver is called `overlay`; use `-d overlay`".to_owned()),
         _ => Err(format!("{expected} that is installed")),
     }
 }

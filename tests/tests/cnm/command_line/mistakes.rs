@@ -33,8 +33,30 @@ fn a_container_of_an_engine_gets_the_engines_command() {
     }
     host.assert_refuses("check missing shop", "there is no network missing");
 
+    host.cnm("network create own");
+    assert!(!host.cnm_error("connect own shop").contains("docker network connect"));
+    for (engine, name) in [("docker", "shop"), ("podman", "mail")] {
+        let advice = format!("`cnm connect own /proc/$({engine} inspect -f '{{{{.State.Pid}}}}' {name})/ns/net`");
+        assert_explains(&host, &format!("connect own {name}"), &advice);
+    }
+
     let _same_name_as_container = host.sandbox("shop");
     assert!(!host.cnm_error("connect missing shop").contains("docker"));
+}
+
+#[test]
+fn wrong_names_and_addresses_get_advice() {
+    let host = TestHost::new();
+    let _web = host.sandbox("web");
+    host.assert_refuses("sandbox create web", "it exists already");
+    host.assert_refuses("network create a/b", "use only a-z, A-Z, 0-9");
+    assert!(host.run_cnm("network create -d cnm-overlay net").error_text().contains("use `-d overlay`"));
+    assert!(!host.cnm_error("cluster token").contains("ERROR"));
+
+    host.add_network("misspelt", "1.0.0", json!([{"type": "brige"}]));
+    host.assert_refuses("connect misspelt web", "check the spelling of \"type\"");
+    host.cnm("network create --subnet 10.5.0.0/24 net");
+    host.assert_refuses("connect net web --ip 10.5.0.1", "choose another address in the subnet");
 }
 
 #[test]
