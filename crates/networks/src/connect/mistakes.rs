@@ -7,14 +7,12 @@ use agent_protocol::{CONFIG_FILE, Request};
 use cni::{Code, Error};
 use libcni::configuration::NetworkConfig;
 use libcni::container;
-use libcni::metadata::Origin;
 use libcni::runtime::Runtime;
 use libcni::sandbox::Sandbox;
 use serde::de::IgnoredAny;
 
 use crate::cluster::agent;
 use crate::connect::target::Selector;
-use crate::engines::multi_engine;
 use crate::store::{self, engine_containers::engine_command};
 
 /// Rewrites the error of a failed `command` (`connect`, `disconnect` or `check`) if an argument names the wrong kind of
@@ -57,7 +55,7 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         return error;
     }
     if let Some(engine) = engine_command(sandbox) {
-        return error.with_details(known_network_advice(runtime, engine, selector, command));
+        return error.with_details(engine_advice(engine, selector, command));
     }
     if command != "check" {
         error.details = format!(
@@ -67,23 +65,6 @@ pub fn explain(runtime: &Runtime, selector: &Selector, command: &str, mut error:
         );
     }
     error
-}
-
-/// Returns the advice for a container of `engine` and a network that cnm knows, but the engine may not.
-fn known_network_advice(runtime: &Runtime, engine: &str, selector: &Selector, command: &str) -> String {
-    let Selector { network, sandbox, .. } = selector;
-    let by_path = format!(
-        "pass the container's network namespace: \
-         `cnm {command} {network} /proc/$({engine} inspect -f '{{{{.State.Pid}}}}' {sandbox})/ns/net`"
-    );
-    let is_only_in_cnm = store::network(runtime, network).is_ok_and(|config| {
-        config.metadata.origin == Origin::Cnm && matches!(multi_engine::other_engine(runtime, &config), Ok(None))
-    });
-    // podman 4 can read CNI configurations, so it may know the network. Docker never reads them.
-    if is_only_in_cnm && engine == "docker" {
-        return format!("{sandbox} is a docker container, but Docker does not know cnm's network {network}; {by_path}");
-    }
-    format!("{}\n  if {network} is not listed, {by_path}", engine_advice(engine, selector, command))
 }
 
 /// Returns the advice to use `docker network …` or `podman network …` instead of cnm's `command`.

@@ -33,13 +33,6 @@ fn a_container_of_an_engine_gets_the_engines_command() {
     }
     host.assert_refuses("check missing shop", "there is no network missing");
 
-    host.cnm("network create own");
-    assert!(!host.cnm_error("connect own shop").contains("docker network connect"));
-    for (engine, name) in [("docker", "shop"), ("podman", "mail")] {
-        let advice = format!("`cnm connect own /proc/$({engine} inspect -f '{{{{.State.Pid}}}}' {name})/ns/net`");
-        assert_explains(&host, &format!("connect own {name}"), &advice);
-    }
-
     let _same_name_as_container = host.sandbox("shop");
     assert!(!host.cnm_error("connect missing shop").contains("docker"));
 }
