@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod conflist;
 pub mod daemon;
 pub mod files;
 pub mod install;

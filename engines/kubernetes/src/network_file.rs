@@ -9,8 +9,8 @@ use std::path::Path;
 use serde_json::Value;
 use system::file::{self, Access};
 
+use crate::conflist::{self, parse_overlay_settings};
 use crate::files::{self, INSTALLED_CONFLIST};
-use crate::overlay::parse_overlay_settings;
 
 /// The directory of an empty file (the stamp) that keeps pods from getting addresses of outdated `podCIDRs`.
 ///
@@ -19,17 +19,11 @@ use crate::overlay::parse_overlay_settings;
 /// no pod gets an address until cnm's pod has run.
 const STAMP_DIRECTORY: &str = "/var/lib/kubelet/cnm";
 
-/// The keys that are deleted from the installed CNI configuration if the newly generated one lacks them. Each entry is
-/// the JSON pointer of an object, and a key in that object.
-///
-/// COMPAT(0.3.0): that release wrote `cniVersions`. With it, Multus returns a result that containerd 1.6 refuses.
-const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
-
 /// Gives the node's CNI configuration the `wanted` values, and keeps what others have added. Does not write the file if
 /// it already has these values.
 pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     let installed = files::read_installed_conflist().unwrap_or_default();
-    let resolv_conf = installed["plugins"][0]["ipam"]["resolvConf"].as_str();
+    let resolv_conf = conflist::resolv_conf(&installed);
     let has_foreign_resolv_conf = resolv_conf.is_some_and(|path| !path.starts_with(STAMP_DIRECTORY));
 
     // Write an empty file (the stamp), and name it as `host-local`'s `resolvConf`. If `kubeadm reset` deletes the file,
@@ -39,14 +33,14 @@ pub fn install(mut wanted: Value) -> anyhow::Result<()> {
     // - COMPAT(0.3.0): the network is an overlay. After a rollback, 0.3.0 would mistake the added `resolvConf` for a
     //   changed podCIDR.
     if Path::new(STAMP_DIRECTORY).is_dir() && !has_foreign_resolv_conf && parse_overlay_settings(&wanted).is_none() {
-        let name = stamp_name(&wanted["plugins"][0]["ipam"]["ranges"]);
+        let name = stamp_name(&conflist::subnets(&wanted).unwrap_or_default());
         let stamp = format!("{STAMP_DIRECTORY}/{name}");
         files::write(&stamp, "", Access::Public)?;
         remove_stamps_except(&name)?;
-        wanted["plugins"][0]["ipam"]["resolvConf"] = stamp.into();
+        conflist::set_resolv_conf(&mut wanted, &stamp);
     }
 
-    let merged = merge(&installed, &wanted);
+    let merged = conflist::merge(&installed, &wanted);
     if merged == installed {
         return Ok(());
     }
@@ -74,13 +68,12 @@ pub fn check_stamp_directory() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the name of the stamp, the empty file that confirms the `podCIDRs` in `ranges`.
+/// Returns the name of the stamp, the empty file that confirms the `podCIDRs` in `subnets`.
 ///
 /// While the file is missing, pods fail with an error that quotes its name. So the name tells users what to wait for.
-fn stamp_name(ranges: &Value) -> String {
+fn stamp_name(subnets: &[&str]) -> String {
     let mut name = String::from("written-when-the-cnm-pod-confirms-the-podCIDR");
-    for set in ranges.as_array().into_iter().flatten() {
-        let subnet = set[0]["subnet"].as_str().unwrap_or_default();
+    for subnet in subnets {
         name += &format!("-{}", subnet.replace('/', "_"));
     }
     name
@@ -92,49 +85,4 @@ fn remove_stamps_except(current: &str) -> anyhow::Result<()> {
         .iter()
         .filter(|name| *name != current)
         .try_for_each(|name| files::remove(&format!("{STAMP_DIRECTORY}/{name}")))
-}
-
-/// Returns the `installed` configuration with the `wanted` values. Additional keys and plugins keep their places. A
-/// configuration that is broken, or that has another main plugin, is replaced.
-pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
-    let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
-    let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];
-    if !has_same_main_plugin || plugins.iter().any(|plugin| !plugin["type"].is_string()) {
-        return wanted.clone();
-    }
-
-    let mut next_position = 0;
-    for plugin in wanted["plugins"].as_array().into_iter().flatten() {
-        if let Some(position) = plugins.iter().position(|other| other["type"] == plugin["type"]) {
-            overwrite(&mut plugins[position], plugin);
-            next_position = position + 1;
-        } else {
-            plugins.insert(next_position, plugin.clone());
-            next_position += 1;
-        }
-    }
-
-    let mut merged = installed.clone();
-    overwrite(&mut merged, wanted);
-    merged["plugins"] = plugins.into();
-    for (pointer, key) in OPTIONAL_KEYS {
-        if wanted.pointer(&format!("{pointer}/{key}")).is_none()
-            && let Some(Value::Object(object)) = merged.pointer_mut(pointer)
-        {
-            object.remove(key);
-        }
-    }
-    merged
-}
-
-/// Copies `wanted` into `target`. Objects keep the keys that `wanted` lacks.
-fn overwrite(target: &mut Value, wanted: &Value) {
-    match wanted {
-        Value::Object(object) if target.is_object() => {
-            for (key, value) in object {
-                overwrite(&mut target[key], value);
-            }
-        }
-        _ => *target = wanted.clone(),
-    }
 }

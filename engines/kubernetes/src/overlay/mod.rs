@@ -6,21 +6,8 @@ pub mod nodes;
 
 use anyhow::Context;
 use pod_routes::{Mode, Nodes, OverlaySettings};
-use serde_json::Value;
 
 use crate::settings::Settings;
-
-/// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
-#[must_use]
-pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> {
-    let plugin = &configuration["plugins"][0];
-    if plugin["type"] != "vxlan-overlay" {
-        return None;
-    }
-    let subnets = plugin["ipam"]["ranges"].as_array()?.iter().filter_map(|set| set[0]["subnet"].as_str()?.parse().ok());
-    let mtu = plugin["mtu"].as_u64().and_then(|mtu| mtu.try_into().ok());
-    Some(OverlaySettings { subnets: subnets.collect(), encrypted: plugin["encrypted"] == true, mtu })
-}
 
 /// Returns the overlay's settings for a new node. They come from the other nodes' annotations, and the manifest's
 /// `settings` override them.
@@ -46,6 +33,7 @@ mod tests {
     use pod_routes::{Advertisement, Node};
 
     use super::*;
+    use crate::conflist::parse_overlay_settings;
     use crate::settings::tests::parse;
 
     fn overlay() -> OverlaySettings {

@@ -9,6 +9,8 @@ use model::interface::first_address;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Value, json};
 
+use crate::conflist;
+
 /// Returns the CNI configuration for a node that has these `spec.podCIDRs`.
 ///
 /// # Errors
@@ -33,7 +35,7 @@ pub fn configuration(node: &str, settings: &OverlaySettings, pod_cidrs: &[IpNet]
         "ipam": {"type": "host-local", "ranges": ranges},
     });
     if let Some(mtu) = settings.mtu {
-        overlay["mtu"] = mtu.into();
+        conflist::set_plugin_mtu(&mut overlay, mtu.into());
     }
 
     // If the node runs Multus, CRI-O counts all pods as members of Multus's network. Without `disableGC`, a starting
@@ -76,8 +78,7 @@ fn range(node: &str, settings: &OverlaySettings, pod_cidr: IpNet) -> anyhow::Res
 /// Whether the links and pods of the `old` configuration can stay when the `new` configuration replaces it.
 #[must_use]
 pub fn is_compatible(old: &Value, new: &Value) -> bool {
-    let pointers = ["/plugins/0/ipam/ranges", "/plugins/0/mtu", "/plugins/0/encrypted"];
-    pointers.into_iter().all(|pointer| old.pointer(pointer) == new.pointer(pointer))
+    conflist::has_same_ranges(old, new) && conflist::has_same_link_settings(old, new)
 }
 
 #[cfg(test)]

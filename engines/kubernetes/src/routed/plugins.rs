@@ -10,6 +10,7 @@ use pod_routes::{Advertisement, Mode};
 use problem::{Problem, Severity};
 use serde_json::Value;
 
+use crate::conflist::plugin_types;
 use crate::files::{self, INSTALLED_CONFLIST};
 
 /// Where the manifest mounts the node's plugins.
@@ -49,8 +50,4 @@ pub(super) fn examine(configuration: &Value, advertisement: &Advertisement) -> V
         }
     }
     problems
-}
-
-fn plugin_types(configuration: &Value) -> Vec<&str> {
-    configuration["plugins"].as_array().into_iter().flatten().filter_map(|plugin| plugin["type"].as_str()).collect()
 }

@@ -15,8 +15,8 @@ use pod_routes::NETWORK;
 use problem::Problem;
 use serde_json::Value;
 
+use crate::conflist;
 use crate::files::INSTALLED_CONFLIST;
-use crate::network_file::merge;
 
 const COPY_ADVICE: &str = "restart the pod that writes that file on this node, such as Multus";
 
@@ -31,7 +31,7 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
     // none, search the file for cnm's network name or file name: Multus may refer to either.
     let text = content.to_string();
     let mentions_cnm = text.contains(&format!("\"{NETWORK}\"")) || text.contains("/10-cnm.conflist\"");
-    let delegates_to_cnm = match examine_recent_pods(&file, content["name"].as_str().unwrap_or_default())? {
+    let delegates_to_cnm = match examine_recent_pods(&file, conflist::network_name(&content).unwrap_or_default())? {
         RecentPods::SomeUseCnm => true,
         RecentPods::AllUseOtherNetwork => false,
         RecentPods::NoneRunning => mentions_cnm,
@@ -41,17 +41,16 @@ pub(super) fn examine(configuration: &Value) -> anyhow::Result<Option<Problem>> 
         return Ok(Some(Problem::critical(msg, "remove the other pod network, and delete its file on this node")));
     }
 
-    let Some(copy) = find_copy(&content) else { return Ok(None) };
+    let Some(copy) = conflist::find_copy(&content) else { return Ok(None) };
     // The copy is up to date if writing cnm's current values into it changes nothing. Additional keys are allowed.
-    let mut updated = merge(copy, configuration);
+    let mut updated = conflist::merge(copy, configuration);
     // Ignore a different `cniVersion`: Multus has an option to change it in its copy of cnm's configuration.
-    updated["cniVersion"] = copy["cniVersion"].clone();
+    conflist::copy_cni_version(copy, &mut updated);
     if updated == *copy {
         return Ok(None);
     }
     let msg = format!("new pods get an outdated copy of cnm's network from {}", file.display());
-    let ranges = "/plugins/0/ipam/ranges";
-    if copy.pointer(ranges) != configuration.pointer(ranges) {
+    if !conflist::has_same_ranges(copy, configuration) {
         return Ok(Some(Problem::critical(format!("{msg}, with another podCIDR"), COPY_ADVICE)));
     }
     Ok(Some(Problem::error(msg, COPY_ADVICE)))
@@ -89,14 +88,4 @@ fn examine_recent_pods(file: &Path, network: &str) -> anyhow::Result<RecentPods>
         recent_pods = RecentPods::AllUseOtherNetwork;
     }
     Ok(recent_pods)
-}
-
-/// Finds a copy of cnm's configuration anywhere in another configuration.
-fn find_copy(value: &Value) -> Option<&Value> {
-    match value {
-        Value::Object(_) if value["name"] == NETWORK && value["plugins"].is_array() => Some(value),
-        Value::Object(object) => object.values().find_map(find_copy),
-        Value::Array(list) => list.iter().find_map(find_copy),
-        _ => None,
-    }
 }

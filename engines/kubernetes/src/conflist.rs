@@ -1,0 +1,153 @@
+//! Parses and edits the JSON of a CNI configuration list (conflist) and of its saved results, so that other modules
+//! need not know the keys. The main plugin is the first in the list.
+//!
+//! Other programs edit these files, so the JSON may be partial or invalid. Unlike [`libcni::views`], this module needs
+//! no parsed network, and its keys are case-sensitive.
+
+use libcni::plugin_kind::PluginKind;
+use pod_routes::{NETWORK, OverlaySettings};
+use serde_json::{Map, Value};
+
+/// The keys that are deleted from the installed CNI configuration if the newly generated one lacks them. Each entry is
+/// the JSON pointer of an object, and a key in that object.
+///
+/// COMPAT(0.3.0): that release wrote `cniVersions`. With it, Multus returns a result that containerd 1.6 refuses.
+const OPTIONAL_KEYS: [(&str, &str); 2] = [("", "cniVersions"), ("/plugins/0", "mtu")];
+
+/// Returns the network's name.
+pub(crate) fn network_name(configuration: &Value) -> Option<&str> {
+    configuration["name"].as_str()
+}
+
+/// Gives the `target` configuration the `cniVersion` of `source`, or `null` if `source` has none.
+pub(crate) fn copy_cni_version(source: &Value, target: &mut Value) {
+    target["cniVersion"] = source["cniVersion"].clone();
+}
+
+/// Returns the `type` of each plugin that has one, in the order of the list.
+pub(crate) fn plugin_types(configuration: &Value) -> Vec<&str> {
+    configuration["plugins"].as_array().into_iter().flatten().filter_map(|plugin| plugin["type"].as_str()).collect()
+}
+
+/// Returns the main plugin's configuration for editing.
+pub(crate) fn main_plugin_mut(configuration: &mut Value) -> Option<&mut Value> {
+    configuration.pointer_mut("/plugins/0")
+}
+
+/// Returns a plugin's kind, which is `Other` if its `type` is missing or invalid.
+pub(crate) fn plugin_kind(plugin: &Value) -> PluginKind {
+    plugin["type"].as_str().map_or(PluginKind::Other, PluginKind::from_name)
+}
+
+/// Returns a plugin's MTU, or `None` if it is missing or invalid.
+pub(crate) fn plugin_mtu(plugin: &Value) -> Option<u32> {
+    plugin["mtu"].as_u64()?.try_into().ok()
+}
+
+/// Sets a plugin's MTU.
+pub(crate) fn set_plugin_mtu(plugin: &mut Value, mtu: u32) {
+    plugin["mtu"] = mtu.into();
+}
+
+/// Replaces the MTU of the first `interface_count` interfaces in a CNI result. An interface without an MTU gets none.
+pub(crate) fn replace_result_mtus(result: &mut Map<String, Value>, interface_count: usize, mtu: u32) {
+    let Some(Value::Array(interfaces)) = result.get_mut("interfaces") else { return };
+    for saved_mtu in interfaces.iter_mut().take(interface_count).filter_map(|interface| interface.get_mut("mtu")) {
+        *saved_mtu = mtu.into();
+    }
+}
+
+/// Returns the path in the main plugin's `ipam.resolvConf`.
+pub(crate) fn resolv_conf(configuration: &Value) -> Option<&str> {
+    configuration["plugins"][0]["ipam"]["resolvConf"].as_str()
+}
+
+/// Sets the main plugin's `ipam.resolvConf`. The configuration must have a main plugin.
+pub(crate) fn set_resolv_conf(configuration: &mut Value, path: &str) {
+    configuration["plugins"][0]["ipam"]["resolvConf"] = path.into();
+}
+
+/// Returns the first subnet of each IPAM range set, or an empty string where it is missing. `None` if the main plugin
+/// has no list of range sets.
+pub(crate) fn subnets(configuration: &Value) -> Option<Vec<&str>> {
+    let range_sets = configuration["plugins"][0]["ipam"]["ranges"].as_array()?;
+    Some(range_sets.iter().map(|set| set[0]["subnet"].as_str().unwrap_or_default()).collect())
+}
+
+/// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
+#[must_use]
+pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> {
+    let plugin = &configuration["plugins"][0];
+    if plugin_kind(plugin) != PluginKind::Overlay {
+        return None;
+    }
+    let subnets = subnets(configuration)?.iter().filter_map(|subnet| subnet.parse().ok()).collect();
+    let mtu = plugin_mtu(plugin).and_then(|mtu| mtu.try_into().ok());
+    Some(OverlaySettings { subnets, encrypted: plugin["encrypted"] == true, mtu })
+}
+
+/// Whether the main plugins of two configurations have the same IPAM ranges.
+pub(crate) fn has_same_ranges(old: &Value, new: &Value) -> bool {
+    let pointer = "/plugins/0/ipam/ranges";
+    old.pointer(pointer) == new.pointer(pointer)
+}
+
+/// Whether the main plugins of two configurations have the same `mtu` and `encrypted`.
+pub(crate) fn has_same_link_settings(old: &Value, new: &Value) -> bool {
+    ["/plugins/0/mtu", "/plugins/0/encrypted"].into_iter().all(|pointer| old.pointer(pointer) == new.pointer(pointer))
+}
+
+/// Finds a copy of cnm's configuration anywhere in another configuration.
+pub(crate) fn find_copy(value: &Value) -> Option<&Value> {
+    match value {
+        Value::Object(_) if value["name"] == NETWORK && value["plugins"].is_array() => Some(value),
+        Value::Object(object) => object.values().find_map(find_copy),
+        Value::Array(list) => list.iter().find_map(find_copy),
+        _ => None,
+    }
+}
+
+/// Returns the `installed` configuration with the `wanted` values. Additional keys and plugins keep their places. A
+/// configuration that is broken, or that has another main plugin, is replaced.
+pub(crate) fn merge(installed: &Value, wanted: &Value) -> Value {
+    let mut plugins = installed["plugins"].as_array().cloned().unwrap_or_default();
+    let has_same_main_plugin = installed["plugins"][0]["type"] == wanted["plugins"][0]["type"];
+    if !has_same_main_plugin || plugins.iter().any(|plugin| !plugin["type"].is_string()) {
+        return wanted.clone();
+    }
+
+    let mut next_position = 0;
+    for plugin in wanted["plugins"].as_array().into_iter().flatten() {
+        if let Some(position) = plugins.iter().position(|other| other["type"] == plugin["type"]) {
+            overwrite(&mut plugins[position], plugin);
+            next_position = position + 1;
+        } else {
+            plugins.insert(next_position, plugin.clone());
+            next_position += 1;
+        }
+    }
+
+    let mut merged = installed.clone();
+    overwrite(&mut merged, wanted);
+    merged["plugins"] = plugins.into();
+    for (pointer, key) in OPTIONAL_KEYS {
+        if wanted.pointer(&format!("{pointer}/{key}")).is_none()
+            && let Some(Value::Object(object)) = merged.pointer_mut(pointer)
+        {
+            object.remove(key);
+        }
+    }
+    merged
+}
+
+/// Copies `wanted` into `target`. Objects keep the keys that `wanted` lacks.
+fn overwrite(target: &mut Value, wanted: &Value) {
+    match wanted {
+        Value::Object(object) if target.is_object() => {
+            for (key, value) in object {
+                overwrite(&mut target[key], value);
+            }
+        }
+        _ => *target = wanted.clone(),
+    }
+}
