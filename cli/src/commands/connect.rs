@@ -4,8 +4,8 @@ use cni::{AddResult, Error};
 use libcni::cache::Attachment;
 use libcni::endpoint::Locator;
 use libcni::plugin_chain::parse_result;
+use libcni::port_mapping::PortMapping;
 use libcni::runtime::Runtime;
-use networks::connect::host_ports::{mapping_field, mappings};
 use networks::connect::target::Selector;
 use networks::connect::{self, Checked, ConnectOptions, DisconnectOptions, Disconnected, mistakes};
 use networks::default_drop::ufw_advice_for;
@@ -34,7 +34,7 @@ pub(crate) fn connect(runtime: &Runtime, arguments: ConnectArguments, style: Sty
 
     let mut ports = if has_ports { ports_text(style, &attachment) } else { String::new() };
     // If ufw blocks a published port, print the `ufw route allow` command that opens the port.
-    if !mappings(&attachment).is_empty() {
+    if !attachment.port_mappings().is_empty() {
         // Ignore the error: the sandbox is connected, and `cnm status` reports rules that cannot be read.
         ports += &ufw_advice_for(std::slice::from_ref(&attachment)).unwrap_or_default();
     }
@@ -96,14 +96,12 @@ pub(crate) fn check(runtime: &Runtime, arguments: AttachmentArguments, style: St
 
 /// Returns a line for each published port, like `port 8080/tcp  to port 80`.
 fn ports_text(style: Style, attachment: &Attachment) -> String {
-    let line = |mapping: &Value| {
-        let [address, port, protocol, target] =
-            ["hostIP", "hostPort", "protocol", "containerPort"].map(|key| mapping_field(mapping, key));
-        let address = address.as_str().filter(|address| !address.is_empty()).map(|address| format!("at {address}, "));
-        let port = format!("{port}/{}", protocol.as_str().unwrap_or("tcp"));
-        style.field("port", &port, &format!("{}to port {target}", address.unwrap_or_default()))
+    let line = |mapping: &PortMapping| {
+        let port = format!("{}/{}", mapping.host_port, mapping.protocol);
+        let address = mapping.host_ip.as_ref().map(|address| format!("at {address}, ")).unwrap_or_default();
+        style.field("port", &port, &format!("{address}to port {}", mapping.container_port))
     };
-    mappings(attachment).iter().map(line).collect()
+    attachment.port_mappings().iter().map(line).collect()
 }
 
 /// Describes a result of ADD: interfaces, addresses, routes and DNS.

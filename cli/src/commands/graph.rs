@@ -10,15 +10,15 @@ use libcni::container;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::metadata::Origin;
 use libcni::parallel;
+use libcni::port_mapping::PortMapping;
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::Runtime;
 use linux::Linux;
 use networks::cluster::agent;
-use networks::connect::host_ports::mapping_field;
 use networks::ingress::has_ingress;
 use networks::properties::driver;
 use networks::store::{self, docker::DOCKERS_PORTS};
-use serde_json::{Value, json};
+use serde_json::json;
 use system::process::is_root;
 use system::progress;
 
@@ -187,20 +187,20 @@ fn describe_container(runtime: &Runtime, locator: &Locator, attachment: &Attachm
 /// Returns an attachment's published ports, like `8080→80/tcp`. The key `DOCKERS_PORTS` holds the ports that Docker
 /// publishes itself, without the plugin `portmap`.
 fn published_ports(attachment: &Attachment) -> Vec<String> {
-    let mappings =
-        ["portMappings", DOCKERS_PORTS].into_iter().filter_map(|key| attachment.capabilities.get(key)?.as_array());
-    let describe = |mapping: &Value| {
-        let host_port = mapping_field(mapping, "hostPort");
-        let container_port = mapping_field(mapping, "containerPort");
-        let address = match mapping_field(mapping, "hostIP").as_str().unwrap_or_default() {
-            "" | "0.0.0.0" | "::" => String::new(),
-            v6 if v6.contains(':') => format!("[{v6}]:"),
-            v4 => format!("{v4}:"),
-        };
-        let protocol = mapping_field(mapping, "protocol").as_str().filter(|protocol| !protocol.is_empty());
-        format!("{address}{host_port}→{container_port}/{}", protocol.unwrap_or("tcp").to_ascii_lowercase())
+    let mut mappings = attachment.port_mappings();
+    if let Some(dockers_ports) = attachment.capabilities.get(DOCKERS_PORTS) {
+        mappings.extend(PortMapping::parse_list(dockers_ports));
+    }
+    mappings.iter().map(describe_mapping).collect()
+}
+
+fn describe_mapping(PortMapping { host_port, container_port, protocol, host_ip }: &PortMapping) -> String {
+    let address = match host_ip.as_deref() {
+        None | Some("0.0.0.0" | "::") => String::new(),
+        Some(v6) if v6.contains(':') => format!("[{v6}]:"),
+        Some(v4) => format!("{v4}:"),
     };
-    mappings.flatten().map(describe).collect()
+    format!("{address}{host_port}→{container_port}/{protocol}")
 }
 
 /// Returns a container's problems: a deleted network namespace, or the differences that CHECK finds.

@@ -16,6 +16,7 @@ pub mod own_keys;
 pub mod parallel;
 pub mod plugin_chain;
 pub mod plugin_choice;
+pub mod port_mapping;
 pub mod published_ports;
 pub mod repair;
 pub mod runtime;

@@ -7,14 +7,12 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use cni::Error;
-use cni::json::same_key;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::plugin_chain::network_of;
 use libcni::runtime::Runtime;
 use netfilter::{HostFirewall, Redirection};
-use serde_json::Value;
 
 /// A published port and its container.
 pub(crate) struct HeldPort<'a> {
@@ -49,7 +47,7 @@ pub(crate) fn list_by_netns_state<'a>(
 ) -> Result<Vec<HeldPort<'a>>, Error> {
     let locator = Locator::default();
     let holders = attachments.iter().filter(|attachment| {
-        !mappings(attachment).is_empty()
+        !attachment.port_mappings().is_empty()
             && network_of(runtime, attachment).is_ok_and(|network| !shares_ports(&network))
             && locator.netns_state(attachment) == state
     });
@@ -63,27 +61,15 @@ pub(crate) fn list_by_netns_state<'a>(
     Ok(ports.into_iter().filter_map(|port| Some(HeldPort { holder: holders.get(&port.target.0)?, port })).collect())
 }
 
-/// The entries of an attachment's `portMappings`.
-pub fn mappings(attachment: &Attachment) -> &[Value] {
-    attachment.capabilities.get("portMappings").and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-/// A field of an entry of `portMappings`. Keys are case-insensitive, as in Go: containerd writes `HostPort`.
-pub fn mapping_field<'a>(mapping: &'a Value, key: &str) -> &'a Value {
-    let mut fields = mapping.as_object().into_iter().flatten();
-    fields.rfind(|(name, _)| same_key(name, key)).map_or(&Value::Null, |(_, value)| value)
-}
-
 /// Returns the indexes of the attachments that publish the same host port number as an older attachment, oldest first.
 /// Only one container gets a port's connections, so these attachments may be waiting for the port to become free.
 pub(crate) fn later_publishers(runtime: &Runtime, attachments: &[Attachment]) -> Vec<usize> {
-    let mut indexes = Vec::from_iter((0..attachments.len()).filter(|&index| !mappings(&attachments[index]).is_empty()));
+    let mut indexes =
+        Vec::from_iter((0..attachments.len()).filter(|&index| !attachments[index].port_mappings().is_empty()));
     indexes.sort_by_cached_key(|&index| runtime.cache.saved_at(&attachments[index]));
     let mut taken_ports = HashSet::new();
     indexes.retain(|&index| {
-        let ports =
-            mappings(&attachments[index]).iter().filter_map(|mapping| mapping_field(mapping, "hostPort").as_u64());
-        let ports: HashSet<u64> = ports.collect();
+        let ports: HashSet<u16> = attachments[index].port_mappings().iter().map(|mapping| mapping.host_port).collect();
         let is_taken = !taken_ports.is_disjoint(&ports);
         taken_ports.extend(ports);
         is_taken

@@ -20,6 +20,7 @@ use libcni::container::{ENGINE_ID, POD_NAME};
 use libcni::endpoint::Locator;
 use libcni::metadata::Origin;
 use libcni::plugin_chain::join_errors;
+use libcni::port_mapping::{PORT_MAPPINGS, PortMapping};
 use libcni::repair::{RepairMode, repair};
 use libcni::runtime::{Runtime, lock_network};
 use libcni::sandbox::{Sandbox, lock};
@@ -27,7 +28,7 @@ use model::errno::EEXIST;
 use model::{Address, Change, Kernel as _, LinkName, LockMode, Netns};
 use networks::engines::multi_engine;
 use networks::store::docker::DOCKERS_PORTS;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::{self, ContainerInfo, NetworkInfo, PortBinding};
 use crate::clean_up::{disconnect_forgotten, find_attachment, is_docker_endpoint};
@@ -187,23 +188,23 @@ pub(crate) fn copy_container_info(attachment: &mut Attachment, container: &Conta
     let capabilities = &mut attachment.capabilities;
     capabilities.remove(STARTING_UNTIL);
     capabilities.insert("aliases".into(), json!({&attachment.network: names}));
-    capabilities.insert("portMappings".into(), cluster_ports.into());
+    capabilities.insert(PORT_MAPPINGS.into(), json!(cluster_ports));
     // Docker publishes `local_ports` on this host only. They are saved for `cnm graph` to show, and no
     // plugin receives them.
-    capabilities.insert(DOCKERS_PORTS.into(), local_ports.into());
+    capabilities.insert(DOCKERS_PORTS.into(), json!(local_ports));
 }
 
 /// Whether the option `ingress` can publish a port on all hosts: the port must be TCP, and not bound to one address.
 ///
 /// UDP does not work, because the container would send its replies by its default route. That route leads to
 /// `docker_gwbridge` instead of back into the overlay.
-fn works_on_all_hosts(mapping: &Value) -> bool {
-    mapping["protocol"] == "tcp" && matches!(mapping["hostIP"].as_str(), None | Some("0.0.0.0"))
+fn works_on_all_hosts(mapping: &PortMapping) -> bool {
+    mapping.protocol == "tcp" && matches!(mapping.host_ip.as_deref(), None | Some("0.0.0.0"))
 }
 
 /// Converts the published ports, like `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`, to entries of
 /// `portMappings`.
-fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value> {
+fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<PortMapping> {
     let mut mappings = Vec::new();
     for (port, bindings) in published {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
@@ -213,15 +214,14 @@ fn to_port_mappings(published: &BTreeMap<String, Vec<PortBinding>>) -> Vec<Value
             let (Ok(container_port), Ok(host_port)) = (number.parse::<u16>(), host_port.parse::<u16>()) else {
                 continue;
             };
-            let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": protocol});
             // Docker lists a port without a host address twice, for `0.0.0.0` and for `::`. Merge such a pair into one
             // mapping without `hostIP`.
-            match address.as_str() {
+            let host_ip = match address.as_str() {
                 "::" if is_published_at("0.0.0.0") => continue,
-                "0.0.0.0" if is_published_at("::") => {}
-                _ => mapping["hostIP"] = json!(address),
-            }
-            mappings.push(mapping);
+                "0.0.0.0" if is_published_at("::") => None,
+                _ => Some(address.clone()),
+            };
+            mappings.push(PortMapping { host_port, container_port, protocol: protocol.to_owned(), host_ip });
         }
     }
     mappings

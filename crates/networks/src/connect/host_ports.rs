@@ -8,12 +8,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use cni::{Code, Error};
 use libcni::container;
+use libcni::port_mapping::PortMapping;
 use linux::Linux;
 use model::{Kernel, Netns};
-use serde_json::Value;
 
 use crate::held_ports::HeldPort;
-pub use crate::held_ports::{mapping_field, mappings};
 
 /// The port of DNS.
 const DNS_PORT: u16 = 53;
@@ -24,25 +23,22 @@ const DNS_PORT: u16 = 53;
 /// such conflicts, but it reads the rules of only one of these two backends. `default_host_ip` is the host address at
 /// which the network publishes mappings without `hostIP`.
 pub(crate) fn check_host_ports(
-    mappings: &Value,
+    mappings: &[PortMapping],
     default_host_ip: Option<IpAddr>,
     held: &[HeldPort<'_>],
 ) -> Result<(), Error> {
     // COMPAT(0.1.0-beta): for containers that were connected by that release, `cnm-resolver` listens on port 53 of
     // their gateway addresses. Those sockets must not prevent publishing port 53.
     let resolver_addresses = dns::gateways()?;
-    for mapping in mappings.as_array().into_iter().flatten() {
-        // Skip invalid values here: `portmap` reports them.
-        let text = |key: &str| mapping_field(mapping, key).as_str().unwrap_or_default().to_ascii_lowercase();
-        let Some(port) = mapping_field(mapping, "hostPort").as_u64().and_then(|port| u16::try_from(port).ok()) else {
-            continue;
+    for mapping in mappings {
+        let port = mapping.host_port;
+        let protocol = mapping.protocol.as_str();
+        let host_ip = match &mapping.host_ip {
+            // An invalid address becomes `None` here, and `portmap` reports it.
+            Some(address) => address.parse().ok(),
+            None => default_host_ip,
         };
-        let protocol = Some(text("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or_else(|| "tcp".into());
 
-        let host_ip = match text("hostIP").as_str() {
-            "" => default_host_ip,
-            address => address.parse().ok(),
-        };
         let is_same_port = |other: &&HeldPort<'_>| other.port.port == port && other.port.protocol.as_str() == protocol;
         if let Some(other) = held.iter().filter(is_same_port).find(|other| other.collides_at(host_ip)) {
             let msg = format!(
@@ -53,7 +49,7 @@ pub(crate) fn check_host_ports(
                 .with_details("choose another port or address of the host, or stop that container"));
         }
 
-        if let Some(ip) = find_listener(&protocol, host_ip, port, &resolver_addresses)? {
+        if let Some(ip) = find_listener(protocol, host_ip, port, &resolver_addresses)? {
             let msg = format!("port {port}/{protocol} of the host is in use: a program listens at {ip}");
             return Err(Error::new(Code::InvalidEnvironment, msg).with_details(format!(
                 "choose another port of the host, or stop the program; `ss -lnp 'sport = :{port}'` shows it"

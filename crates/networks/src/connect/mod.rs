@@ -19,6 +19,7 @@ use libcni::container::{self, POD_NAME};
 use libcni::endpoint::{Locator, NetnsState};
 use libcni::plugin_chain::{PluginChain, detach, network_of};
 use libcni::plugin_kind::PluginKind;
+use libcni::port_mapping::PORT_MAPPINGS;
 use libcni::runtime::Runtime;
 use libcni::sandbox::lock;
 use model::{LockMode, Mac};
@@ -93,12 +94,13 @@ pub fn connect(
     add_settings(runtime, &network, &options, target.container_name.as_deref(), &mut attachment)?;
     publish::add_ports(&network, &options.publish, &connector.attachments, &mut attachment)?;
     check_addresses(&network, &options.ips, &connector.attachments)?;
-    if let Some(mappings) = attachment.capabilities.get("portMappings") {
+    let mappings = attachment.port_mappings();
+    if !mappings.is_empty() {
         let mut held = held_ports::list(runtime, &connector.attachments)?;
         // A port conflicts only if another container holds it, and this network does not let containers share ports (as
         // `ingress` does).
         held.retain(|port| port.holder.container_id != attachment.container_id && !held_ports::shares_ports(&network));
-        check_host_ports(mappings, default_host_ip(&network), &held)?;
+        check_host_ports(&mappings, default_host_ip(&network), &held)?;
     }
 
     // Call ADD. The last argument is a callback for the result; `Ok` returns the result unchanged.
@@ -181,7 +183,7 @@ fn add_settings(
     };
     let Attachment { args, capabilities, .. } = attachment;
     for capability in capabilities.keys().filter(|capability| !has_capability(capability)) {
-        let advice = if capability == "portMappings" {
+        let advice = if capability == PORT_MAPPINGS {
             "to publish ports, use a network with the plugin `portmap`, for example one from `cnm network create NAME`"
                 .to_owned()
         } else {
@@ -312,7 +314,7 @@ pub fn disconnect(runtime: &Runtime, selector: &Selector, options: DisconnectOpt
         detached => detached?,
     }
     // If another project's portmap has replaced cnm's portmap since ADD, its DEL has left cnm's rules in place.
-    if attachment.capabilities.contains_key("portMappings") && !runtime.is_own_plugin("portmap") {
+    if !attachment.port_mappings().is_empty() && !runtime.is_own_plugin("portmap") {
         HostFirewall::new(linux::is_own_address).delete_ports_in_nftables(&attachment.owner())?;
     }
     if target.is_sandbox() {

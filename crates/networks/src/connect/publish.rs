@@ -7,10 +7,9 @@ use std::ops::RangeInclusive;
 use cni::Error;
 use libcni::cache::Attachment;
 use libcni::configuration::NetworkConfig;
-use serde_json::{Value, json};
+use libcni::port_mapping::{PORT_MAPPINGS, PortMapping};
 
-use crate::connect::host_ports::{check_host_ports, mapping_field};
-use crate::held_ports::mappings;
+use crate::connect::host_ports::check_host_ports;
 
 /// The range from which a host port is chosen if the user gives none: Linux's default ephemeral ports, as in Docker.
 const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
@@ -49,12 +48,9 @@ impl Publish {
     }
 
     /// Returns the `portMappings` entry for one port.
-    fn mapping(&self, host_port: u16, container_port: u16) -> Value {
-        let mut mapping = json!({"hostPort": host_port, "containerPort": container_port, "protocol": self.protocol});
-        if let Some(address) = self.host_ip {
-            mapping["hostIP"] = json!(address);
-        }
-        mapping
+    fn mapping(&self, host_port: u16, container_port: u16) -> PortMapping {
+        let host_ip = self.host_ip.map(|address| address.to_string());
+        PortMapping { host_port, container_port, protocol: self.protocol.clone(), host_ip }
     }
 
     /// Returns the host port that the user gave for a container port, or `None` if a free port must be chosen.
@@ -88,21 +84,17 @@ pub(super) fn add_ports(
     if requests.is_empty() {
         return Ok(());
     }
-    if !network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == "portMappings")) {
+    if !network.plugins.iter().any(|plugin| plugin.capabilities.iter().any(|name| name == PORT_MAPPINGS)) {
         return Err(Error::config(format!("--publish: network {} cannot publish ports", network.name))
             .with_details("use a network with the plugin `portmap`, for example one from `cnm network create NAME`"));
     }
 
-    let mut all_mappings = mappings(attachment).to_vec();
-    let published_ports = other_attachments
-        .iter()
-        .flat_map(mappings)
-        .chain(&all_mappings)
-        .filter_map(|mapping| mapping_field(mapping, "hostPort").as_u64());
+    let all_attachments = other_attachments.iter().chain([&*attachment]);
+    let published_ports = all_attachments.flat_map(Attachment::port_mappings).map(|mapping| mapping.host_port);
     let requested_ports = requests
         .iter()
         .flat_map(|request| request.container_ports.clone().filter_map(|port| request.fixed_host_port(port)));
-    let mut taken_ports: HashSet<u64> = published_ports.chain(requested_ports.map(u64::from)).collect();
+    let mut taken_ports: HashSet<u16> = published_ports.chain(requested_ports).collect();
     for request in requests {
         let mut candidates = request.host_ports.clone().unwrap_or(EPHEMERAL_PORTS);
         let no_free_port = Error::config(format!(
@@ -115,16 +107,15 @@ pub(super) fn add_ports(
             // A port is free if no container publishes it (`taken_ports`) and no process listens on it
             // (`check_host_ports`).
             let is_free = |host_port: &u16| {
-                !taken_ports.contains(&u64::from(*host_port))
-                    && check_host_ports(&json!([request.mapping(*host_port, port)]), None, &[]).is_ok()
+                !taken_ports.contains(host_port)
+                    && check_host_ports(&[request.mapping(*host_port, port)], None, &[]).is_ok()
             };
             let host_port = request.fixed_host_port(port).or_else(|| candidates.find(is_free));
             let host_port = host_port.ok_or_else(|| no_free_port.clone())?;
-            taken_ports.insert(host_port.into());
-            all_mappings.push(request.mapping(host_port, port));
+            taken_ports.insert(host_port);
+            attachment.add_port_mapping(&request.mapping(host_port, port));
         }
     }
-    attachment.capabilities.insert("portMappings".into(), Value::Array(all_mappings));
     Ok(())
 }
 

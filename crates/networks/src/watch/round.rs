@@ -146,9 +146,9 @@ impl Round<'_> {
     fn choose_samples(&self, attachments: &[Attachment]) -> HashSet<Owner> {
         let mut candidates = Vec::from_iter(attachments);
         candidates.sort_by_cached_key(|attachment| {
-            let ports = attachment.capabilities.get("portMappings").and_then(|ports| ports.as_array());
+            let has_ports = !attachment.port_mappings().is_empty();
             let has_no_failed_repair = !self.failures.contains(&RepairTarget::Endpoint(attachment.owner()));
-            (has_no_failed_repair, ports.is_some_and(|ports| !ports.is_empty()), attachment.capabilities.len())
+            (has_no_failed_repair, has_ports, attachment.capabilities.len())
         });
         // The best candidates are sorted last, so they overwrite the earlier entries of the map.
         let samples: HashMap<_, _> =
