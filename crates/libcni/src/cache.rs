@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use cni::{Code, Error};
 use system::file::{self, Access, Durability};
 
-pub use attachment::{Attachment, Object, attached_to};
+pub use attachment::{Attachment, Object, SavedInterface, attached_to};
 
 /// The key in `Attachment::capabilities` that cnm's Docker driver sets while Docker is still starting the container.
 /// Its value is a deadline in Unix time. Until then, a missing network namespace does not mean that the container was

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use cni::{Code, Error};
 use model::configuration::NAME_KEYS;
-use serde_json::Value;
 
 use crate::cache::Attachment;
 use crate::endpoint::{Locator, NetnsState};
@@ -55,12 +54,7 @@ pub fn describe(attachment: &Attachment) -> String {
 
 /// The MAC address of an attachment's interface, if its result has it.
 pub fn mac(attachment: &Attachment) -> Option<&str> {
-    let interfaces = attachment.result.as_ref()?.get("interfaces")?.as_array()?;
-    let in_sandbox = |interface: &&Value| {
-        interface["name"] == attachment.ifname.as_str()
-            && interface["sandbox"].as_str().is_some_and(|path| !path.is_empty())
-    };
-    interfaces.iter().find(in_sandbox)?["mac"].as_str()
+    Some(attachment.sandbox_interface()?.mac_text).filter(|mac| !mac.is_empty())
 }
 
 /// Returns the ids that a user may type for an attachment's container.

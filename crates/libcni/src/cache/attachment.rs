@@ -39,6 +39,24 @@ pub struct Attachment {
     pub result: Option<Object>,
 }
 
+/// An interface in the saved result of ADD.
+#[derive(Debug, Clone, Copy)]
+pub struct SavedInterface<'a> {
+    /// The interface's name.
+    pub name: &'a str,
+    /// The MAC address as the plugin wrote it. Empty if the plugin reported no MAC address.
+    pub mac_text: &'a str,
+    /// Whether the interface is in the container's network namespace, and not on the host.
+    pub is_in_sandbox: bool,
+}
+
+impl SavedInterface<'_> {
+    /// Returns the MAC address, or `None` if it is missing or invalid.
+    pub fn mac(&self) -> Option<Mac> {
+        self.mac_text.parse().ok()
+    }
+}
+
 /// The JSON of a saved attachment. The fields are in the same order as in Go's libcni.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -112,14 +130,19 @@ impl Attachment {
         Owner::new(&self.network, &self.container_id, &self.ifname)
     }
 
-    /// The `interfaces` of the result: name, MAC address, and the path of the sandbox, which is empty for the host.
-    pub fn interfaces(&self) -> impl Iterator<Item = (&str, Option<Mac>, &str)> {
+    /// Returns the interfaces that the result of ADD lists.
+    pub fn interfaces(&self) -> impl Iterator<Item = SavedInterface<'_>> {
         let list = self.result.as_ref().and_then(|result| result.get("interfaces")?.as_array());
-        list.into_iter().flatten().map(|interface| {
-            let [name, mac, sandbox] =
-                ["name", "mac", "sandbox"].map(|key| interface[key].as_str().unwrap_or_default());
-            (name, mac.parse().ok(), sandbox)
+        list.into_iter().flatten().map(|interface| SavedInterface {
+            name: interface["name"].as_str().unwrap_or_default(),
+            mac_text: interface["mac"].as_str().unwrap_or_default(),
+            is_in_sandbox: interface["sandbox"].as_str().is_some_and(|path| !path.is_empty()),
         })
+    }
+
+    /// Returns the container's interface (`ifname`), if the result of ADD lists it.
+    pub fn sandbox_interface(&self) -> Option<SavedInterface<'_>> {
+        self.interfaces().find(|interface| interface.name == self.ifname && interface.is_in_sandbox)
     }
 
     /// Returns a copy of the attachment with `path` as its network namespace. The result's `sandbox` fields are

@@ -38,8 +38,8 @@ impl<'a> ExpectedLink<'a> {
     pub(super) fn from_attachment(attachment: &'a Attachment) -> Self {
         let kinds = saved_plugin_kinds(&attachment.config);
         let needs_link = kinds.iter().any(|kind| kind.always_creates_link());
-        let interface = attachment.interfaces().find(|(name, _, path)| *name == attachment.ifname && !path.is_empty());
-        let mac = interface.and_then(|(_, mac, _)| mac).filter(|mac| mac.is_assignable());
+        let saved_mac = attachment.sandbox_interface().and_then(|interface| interface.mac());
+        let mac = saved_mac.filter(|mac| mac.is_assignable());
         Self {
             attachment,
             mac,

@@ -302,8 +302,8 @@ fn find_veth(kernel: &mut Linux, attachment: &Attachment) -> Result<Option<Link>
 /// Returns the host interfaces in an attachment's result whose names start with `veth`. Both cnm and the reference
 /// plugins name the host's end of a veth pair like that.
 pub fn recorded_veths(attachment: &Attachment) -> impl Iterator<Item = &str> {
-    let on_host = attachment.interfaces().filter(|(name, _, path)| path.is_empty() && name.starts_with("veth"));
-    on_host.map(|(name, _, _)| name)
+    let on_host = attachment.interfaces().filter(|interface| !interface.is_in_sandbox);
+    on_host.map(|interface| interface.name).filter(|name| name.starts_with("veth"))
 }
 
 /// Decides whether a veth on the host belongs to this attachment, to another project's plugin, or is being removed or
@@ -317,7 +317,7 @@ fn state_of_veth(veth: &Link, attachment: &Attachment) -> LinkState {
     // A MAC address that differs from the saved result suggests that a later ADD has recreated the veth. But an
     // administrator may also change a MAC address. So also compare the container's IP addresses, which ADD records in
     // the veth's alias.
-    let has_other_mac = attachment.interfaces().any(|(name, mac, _)| name == veth.name && mac != veth.mac);
+    let has_other_mac = attachment.interfaces().any(|saved| saved.name == veth.name && saved.mac() != veth.mac);
     let has_same_addresses = OwnerTag::addresses(&veth.alias).iter().map(|address| address.addr()).eq(attachment.ips());
     let is_from_later_add = has_other_mac && !has_same_addresses;
     // DEL moves a link to the link group `leaving_group` before it deletes the link.

@@ -175,7 +175,7 @@ fn is_cnm_program(name: &str) -> bool {
 /// - The link is shared, like a bridge, and the network has created it or names it in its configuration. A link counts
 ///   as shared if its alias has no `OwnerTag`, which would identify a single container.
 pub(super) fn needs_link(attachment: &Attachment, link: &Link) -> bool {
-    attachment.interfaces().any(|(name, _, sandbox)| name == link.name && sandbox.is_empty())
+    attachment.interfaces().any(|interface| interface.name == link.name && !interface.is_in_sandbox)
         || (OwnerTag::read(&link.alias).is_none() && is_link_of_network(&attachment.network, &attachment.config, link))
 }
 
