@@ -21,6 +21,7 @@ pub mod published_ports;
 pub mod repair;
 pub mod runtime;
 pub mod sandbox;
+pub mod version_response;
 pub mod views;
 pub mod warning;
 

@@ -3,6 +3,8 @@
 use ipnet::IpNet;
 use serde_json::{Value, json};
 
+use crate::pod_subnets;
+
 /// The name of the pod network.
 pub const NETWORK: &str = model::pod_admission::NETWORK;
 
@@ -25,4 +27,13 @@ pub fn configuration(pod_cidrs: &[IpNet], mtu: u32) -> Value {
             {"type": "bandwidth", "capabilities": {"bandwidth": true}},
         ],
     })
+}
+
+/// Adds the key `unreachableSubnetsFile` to a list from [`configuration`].
+///
+/// The key makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts before `cnm-kubernetes`,
+/// these routes keep its packets to other pods from taking the default route.
+pub(crate) fn with_unreachable_subnets(mut list: Value) -> Value {
+    list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
+    list
 }

@@ -18,7 +18,6 @@ use model::pod_admission::SOCKET;
 use model::{Family, Kernel, Link, Netns, Route};
 use netfilter::pod_table::{PodRules, PodTable, VxlanEndpoint};
 use problem::{Problem, Severity};
-use serde_json::Value;
 use system::log;
 
 use crate::device::{self, Uplink, VNI, VXLAN_DEVICE, WIREGUARD_DEVICE};
@@ -101,11 +100,10 @@ impl Router {
         })
     }
 
-    /// Reads the `podCIDRs` from the node's installed CNI configuration `list`. If such a `podCIDR` lies inside a
+    /// Sets the `podCIDRs` that the node's installed CNI configuration already has. If such a `podCIDR` lies inside a
     /// larger LAN, `synchronize` warns instead of refusing it.
-    pub fn note_installed(&mut self, list: &Value) {
-        let ranges = list["plugins"][0]["ipam"]["ranges"].as_array().into_iter().flatten();
-        self.installed_pod_cidrs = ranges.filter_map(|set| set[0]["subnet"].as_str()?.parse().ok()).collect();
+    pub fn set_installed_pod_cidrs(&mut self, pod_cidrs: Vec<IpNet>) {
+        self.installed_pod_cidrs = pod_cidrs;
     }
 
     /// Returns all nodes of the cluster, including this node.

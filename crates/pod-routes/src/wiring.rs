@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::configuration::configuration;
+use crate::accept;
+use crate::configuration::{configuration, with_unreachable_subnets};
 use crate::entries::Links;
 use crate::node::Advertisement;
 use crate::peer::{Path, Peer};
-use crate::{accept, pod_subnets};
 
 /// How this node is connected to the cluster, as the router has configured it in the kernel.
 #[derive(Debug)]
@@ -31,14 +31,9 @@ pub struct Wiring {
 
 impl Wiring {
     /// Returns this node's CNI configuration list.
-    ///
-    /// `unreachableSubnetsFile` makes `ptp` add `unreachable` routes for the cluster's pod subnets. If a pod starts
-    /// before `cnm-kubernetes`, these routes keep its packets to other pods from taking the default route.
     #[must_use]
     pub fn configuration(&self) -> Value {
-        let mut list = configuration(&self.pod_cidrs, self.mtu);
-        list["plugins"][0]["unreachableSubnetsFile"] = pod_subnets::FILE.into();
-        list
+        with_unreachable_subnets(configuration(&self.pod_cidrs, self.mtu))
     }
 }
 

@@ -4,6 +4,7 @@
 //! Other programs edit these files, so the JSON may be partial or invalid. Unlike [`libcni::views`], this module needs
 //! no parsed network, and its keys are case-sensitive.
 
+use ipnet::IpNet;
 use libcni::plugin_kind::PluginKind;
 use pod_routes::{NETWORK, OverlaySettings};
 use serde_json::{Map, Value};
@@ -74,6 +75,11 @@ pub(crate) fn subnets(configuration: &Value) -> Option<Vec<&str>> {
     Some(range_sets.iter().map(|set| set[0]["subnet"].as_str().unwrap_or_default()).collect())
 }
 
+/// Like [`subnets`], but parses the subnets, and skips the invalid ones.
+pub(crate) fn valid_subnets(configuration: &Value) -> Option<Vec<IpNet>> {
+    Some(subnets(configuration)?.iter().filter_map(|subnet| subnet.parse().ok()).collect())
+}
+
 /// Parses the overlay's settings from a node's CNI configuration. `None` if the network is not an overlay.
 #[must_use]
 pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> {
@@ -81,7 +87,7 @@ pub fn parse_overlay_settings(configuration: &Value) -> Option<OverlaySettings> 
     if plugin_kind(plugin) != PluginKind::Overlay {
         return None;
     }
-    let subnets = subnets(configuration)?.iter().filter_map(|subnet| subnet.parse().ok()).collect();
+    let subnets = valid_subnets(configuration)?;
     let mtu = plugin_mtu(plugin).and_then(|mtu| mtu.try_into().ok());
     Some(OverlaySettings { subnets, encrypted: plugin["encrypted"] == true, mtu })
 }

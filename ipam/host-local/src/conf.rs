@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use cni::json::Node;
 use cni::{Command, Error, KEEP_NEXT_ADDRESS, Request, Route, STABLE_ADDRESSES, Version};
+use model::plugin_kind::PluginKind;
 
 use crate::OCCUPIED;
 use crate::address::Address;
@@ -100,9 +101,9 @@ fn exclude_auxiliary_addresses(ipam: &Node<'_>, sets: &mut [RangeSet], requested
 /// Whether the containers are connected directly to the host's LAN. The host and its router may then use addresses in
 /// the containers' subnet, which must be skipped. In other networks, the host has only the gateway address.
 fn is_on_lan(conf: &Node<'_>) -> Result<bool, Error> {
-    Ok(match conf.text("type")? {
-        Some("macvlan" | "ipvlan" | "vlan" | "host-device") => true,
-        Some("bridge") => !conf.flag("isGateway")? && !conf.flag("isDefaultGateway")?,
+    Ok(match conf.text("type")?.map(PluginKind::from_name) {
+        Some(PluginKind::Macvlan | PluginKind::Ipvlan | PluginKind::Vlan | PluginKind::HostDevice) => true,
+        Some(PluginKind::Bridge) => !conf.flag("isGateway")? && !conf.flag("isDefaultGateway")?,
         _ => false,
     })
 }

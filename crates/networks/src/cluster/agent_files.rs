@@ -12,7 +12,7 @@ use agent_protocol::{AGENT_PORT, CONFIG_FILE};
 use cni::Error;
 use model::{OVERLAY_AGENT_DIRECTORY, OVERLAY_AGENT_FALLBACK};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use system::file::{self, Access, Durability};
 use toml::Spanned;
 
@@ -20,6 +20,14 @@ use toml::Spanned;
 #[derive(Deserialize)]
 struct SeedsInFile {
     seeds: Option<Spanned<Value>>,
+}
+
+/// The overlay that one of the agent's state files is about.
+#[derive(Deserialize)]
+struct ClaimedNetwork {
+    name: String,
+    /// The driver options with which this host has created the overlay. `None` if the agent does not know them.
+    options: Option<Map<String, Value>>,
 }
 
 /// Writes the agent's configuration for `cnm cluster join`. The join `token` holds the cluster's keys, the agents'
@@ -60,28 +68,30 @@ pub(super) fn remembers_hosts() -> bool {
 
 /// Returns the names of the overlays in which the agent has reserved address ranges (host subnets) for this host.
 pub(super) fn claimed_networks() -> impl Iterator<Item = String> {
-    claims().map(|(_, name)| name)
+    claims().map(|(_, claimed)| claimed.name)
 }
 
 /// Whether the agent's state files contain this host's driver options for the overlay `network`.
 pub(super) fn has_claim_with_options(network: &str) -> bool {
-    let mut claims = read_state_files().map(|(_, saved)| saved["own"]["claim"]["network"].clone());
-    claims.any(|claimed| claimed["name"] == network && claimed["options"].is_object())
+    claims().any(|(_, claimed)| claimed.name == network && claimed.options.is_some())
 }
 
 /// Deletes the state file that records this host's reserved address ranges in an overlay. The agent notices the
 /// deletion, and releases the ranges.
 pub(super) fn delete_claim(network: &str) {
     // Ignore errors: if the file stays, the reservation of this host's address ranges expires later.
-    for (path, _) in claims().filter(|(_, name)| name == network) {
+    for (path, _) in claims().filter(|(_, claimed)| claimed.name == network) {
         let _ = fs::remove_file(path);
     }
 }
 
-/// Returns the state file and the name of each overlay in which this host has reserved address ranges.
-fn claims() -> impl Iterator<Item = (PathBuf, String)> {
-    read_state_files()
-        .filter_map(|(path, saved)| Some((path, saved.pointer("/own/claim/network/name")?.as_str()?.to_owned())))
+/// Returns each overlay in which this host has reserved address ranges, with the path of its state file.
+fn claims() -> impl Iterator<Item = (PathBuf, ClaimedNetwork)> {
+    read_state_files().filter_map(|(path, saved)| {
+        // State files about other things, like `hosts.json`, have no such object.
+        let network = saved.pointer("/own/claim/network")?;
+        Some((path, ClaimedNetwork::deserialize(network).ok()?))
+    })
 }
 
 /// Returns the path and JSON of each readable state file of the agent. The agent writes to the fallback directory in

@@ -7,6 +7,7 @@ pub(crate) mod unknown_keys;
 use cni::{ALL_PROBLEMS, Code, Command, Error, OWN_IPAM_ONLY, Version};
 use libcni::configuration::{NetworkConfig, Plugin};
 use libcni::runtime::{ContainerVariables, Runtime};
+use libcni::version_response::parse_supported_versions;
 use serde_json::{Value, json};
 use system::process::is_root;
 
@@ -116,9 +117,8 @@ fn supported_versions(
     let variables = ContainerVariables { netns: "dummy".into(), ifname: "dummy".into(), ..Default::default() };
     let response =
         runtime.call(Command::Version.as_str(), plugin, &json!({"cniVersion": network.version}), &variables)?;
-    let response: Value = serde_json::from_slice(&response).unwrap_or_default();
-    let supported = response["supportedVersions"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let supported: Vec<Version> = supported.filter_map(Version::from_text).collect();
+    let supported: Vec<Version> =
+        parse_supported_versions(&response).iter().filter_map(|text| Version::from_text(text)).collect();
     if supported.contains(&version) {
         return Ok(supported);
     }

@@ -24,13 +24,13 @@ use libcni::own_keys::{self, OwnKey};
 use libcni::plugin_chain::{PluginChain, network_of};
 use libcni::plugin_kind::PluginKind;
 use libcni::runtime::Runtime;
+use libcni::version_response::parse_supported_versions;
 use libcni::views::GatewayMode;
 use linux::Linux;
 use model::Family;
 use netfilter::HostFirewall;
 use plugin::delegate;
 use serde::Serialize;
-use serde_json::Value;
 use system::programs::is_own_binary;
 
 use crate::store;
@@ -266,10 +266,10 @@ impl Successors<'_> {
     /// Whether a plugin supports a version of CNI. If its VERSION command fails, support is assumed.
     fn supports_version(&mut self, binary: &Path, version: &str) -> bool {
         let query_versions = || {
-            let stdout = delegate::execute(binary, &[("CNI_COMMAND", "VERSION")], br#"{"cniVersion":"1.0.0"}"#).ok()?;
-            serde_json::from_value(serde_json::from_slice::<Value>(&stdout).ok()?["supportedVersions"].take()).ok()
+            let response = delegate::execute(binary, &[("CNI_COMMAND", "VERSION")], br#"{"cniVersion":"1.0.0"}"#);
+            parse_supported_versions(&response.unwrap_or_default())
         };
-        let versions = self.versions.entry(binary.to_owned()).or_insert_with(|| query_versions().unwrap_or_default());
+        let versions = self.versions.entry(binary.to_owned()).or_insert_with(query_versions);
         versions.is_empty() || version.is_empty() || versions.iter().any(|supported| supported == version)
     }
 

@@ -25,7 +25,7 @@ use super::metrics::Metrics;
 use super::pods::Pods;
 use super::probes::Probes;
 use super::{plugins, preceding_file};
-use crate::conflist::parse_overlay_settings;
+use crate::conflist::{parse_overlay_settings, valid_subnets};
 use crate::daemon::run_command;
 use crate::node_api::{Connectivity, NodeEvent, NodePatch};
 use crate::policy::Enforcement;
@@ -182,7 +182,8 @@ impl RoutedNode {
         if self.router.wiring().is_none() || start >= self.route_comparison.due {
             // Tell the router which podCIDRs are already in use. For a podCIDR inside a larger LAN, `synchronize` warns
             // if the podCIDR is in use, and fails if it is new.
-            self.router.note_installed(&files::read_installed_conflist().unwrap_or_default());
+            let installed = files::read_installed_conflist().unwrap_or_default();
+            self.router.set_installed_pod_cidrs(valid_subnets(&installed).unwrap_or_default());
             let outcome = self.router.synchronize();
             if outcome.as_ref().is_err_and(anyhow::Error::is::<PodCidrOverlap>) {
                 // The podCIDR overlaps the nodes' own network, so delete any installed CNI configuration. With it, the
