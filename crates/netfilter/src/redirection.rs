@@ -3,7 +3,7 @@
 //! For `-p 8080:80`, the `HostPort` is TCP port 8080, and the `Redirection` leads from there to port 80 of the
 //! container's address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use model::{Family, Protocol, Publication};
 
@@ -25,7 +25,7 @@ pub struct Redirection {
     /// The host address at which the port is published. `None` means all addresses.
     pub host: Option<IpAddr>,
     /// Address and port of the endpoint.
-    pub target: (IpAddr, u16),
+    pub target: SocketAddr,
 }
 
 impl Redirection {
@@ -37,11 +37,11 @@ impl Redirection {
             protocol: port.protocol,
             port: port.port,
             host: port.address(),
-            target: (target, port.target_port),
+            target: SocketAddr::new(target, port.target_port),
         })
     }
 
     pub(crate) fn host_port(&self) -> HostPort {
-        HostPort { family: Family::of(self.target.0), protocol: self.protocol, port: self.port }
+        HostPort { family: Family::of(self.target.ip()), protocol: self.protocol, port: self.port }
     }
 }

@@ -25,7 +25,7 @@ impl HeldPort<'_> {
     /// wildcard: `0.0.0.0` collides with every IPv4 address. If `host` is `None`, the result is always true.
     pub(crate) fn collides_at(&self, host: Option<IpAddr>) -> bool {
         let Some(host) = host else { return true };
-        let (container_address, _) = self.port.target;
+        let container_address = self.port.target.ip();
         if host.is_ipv6() != container_address.is_ipv6() {
             return false;
         }
@@ -58,7 +58,7 @@ pub(crate) fn list_by_netns_state<'a>(
     }
 
     let ports = HostFirewall::new(linux::is_own_address).redirections()?;
-    Ok(ports.into_iter().filter_map(|port| Some(HeldPort { holder: holders.get(&port.target.0)?, port })).collect())
+    Ok(ports.into_iter().filter_map(|port| Some(HeldPort { holder: holders.get(&port.target.ip())?, port })).collect())
 }
 
 /// Returns the indexes of the attachments that publish the same host port number as an older attachment, oldest first.

@@ -9,7 +9,7 @@
 mod socket;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use model::{Family, KernelError, Protocol, is_ingress_address};
 
@@ -40,7 +40,8 @@ pub(crate) fn delete_misdirected(
         let same_port = valid_redirections.get(&redirection.host_port()).map_or(&[][..], Vec::as_slice);
         // Keep a connection that already leads to a valid destination. An ingress address is valid, too: it stands for
         // a container that publishes the same port on another host.
-        if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.0) {
+        if same_port.iter().any(|other| other.target == flow.reply_source) || is_ingress_address(flow.reply_source.ip())
+        {
             return Ok(false);
         }
         if let Some(host) = redirection.host {
@@ -55,7 +56,7 @@ pub(crate) fn delete_misdirected(
 pub(crate) fn delete_redirected(deleted: &[Redirection]) -> Result<(), KernelError> {
     delete_flows_if(deleted, &mut |redirection, flow| {
         // A client that has addressed the container directly was not redirected, and keeps its connection.
-        Ok(redirection.target == flow.reply_source && flow.destination != flow.reply_source.0)
+        Ok(redirection.target == flow.reply_source && flow.destination != flow.reply_source.ip())
     })
 }
 
@@ -100,7 +101,7 @@ pub(crate) fn delete_without_target(
         for flow in conntrack.flows(family, protocol, &ports)? {
             let earlier = earlier.get(&(protocol, flow.destination_port)).unwrap_or(&no_targets);
             let wanted = wanted.get(&(protocol, flow.destination_port)).unwrap_or(&no_targets);
-            let target = SocketAddr::from(flow.reply_source);
+            let target = flow.reply_source;
             let is_redirected = flow.destination != target.ip();
             let is_misdirected = if wanted.is_reachable(&target) {
                 protocol == Protocol::Udp && wanted.standby.contains(&target) && is_redirected

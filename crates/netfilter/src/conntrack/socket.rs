@@ -66,7 +66,7 @@ pub(crate) struct Flow {
     pub(crate) destination: IpAddr,
     /// The source of the reply packets: `destination` without DNAT, or else the endpoint to which the connection is
     /// redirected.
-    pub(crate) reply_source: (IpAddr, u16),
+    pub(crate) reply_source: SocketAddr,
     /// Whether a packet has come back.
     pub(crate) has_reply: bool,
     protocol: u8,
@@ -136,14 +136,14 @@ impl Conntrack {
 
     /// Deletes all TCP, UDP and SCTP connections whose client or server has one of these addresses.
     pub fn delete_connections_of(&mut self, addresses: &BTreeSet<IpAddr>) -> Result<(), KernelError> {
-        let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.0);
+        let is_wanted = |flow: &Flow| addresses.contains(&flow.source) || addresses.contains(&flow.reply_source.ip());
         let flows = self.dump_all(|flow| Some(flow).filter(is_wanted))?;
         self.delete(&flows)
     }
 
     /// Returns the addresses of the clients and servers of all TCP, UDP and SCTP connections.
     pub fn addresses(&mut self) -> Result<BTreeSet<IpAddr>, KernelError> {
-        Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.0]))?.into_iter().flatten().collect())
+        Ok(self.dump_all(|flow| Some([flow.source, flow.reply_source.ip()]))?.into_iter().flatten().collect())
     }
 
     /// Dumps the connections of both address families, and collects the values that `select` returns for them.
@@ -193,7 +193,7 @@ fn parse_flow(message: &Message<'_>) -> Option<Flow> {
     Some(Flow {
         source: original.source.ip(),
         destination: original.destination.ip(),
-        reply_source: (reply.source.ip(), reply.source.port()),
+        reply_source: reply.source,
         has_reply: attributes.find(CTA_STATUS).map_or(0, be32) & SEEN_REPLY != 0,
         protocol: original.protocol,
         destination_port: original.destination.port(),
@@ -261,7 +261,7 @@ mod tests {
             let mut conntrack = Conntrack::open().unwrap();
             let flows = conntrack.flows(Family::V4, Protocol::Udp, &[5000].into()).unwrap();
             assert_eq!(flows.len(), 1, "{flows:?}");
-            assert_eq!(flows[0].reply_source, (IpAddr::from([127, 0, 0, 1]), 5000));
+            assert_eq!(flows[0].reply_source, SocketAddr::from(([127, 0, 0, 1], 5000)));
             assert_eq!(conntrack.flows(Family::V4, Protocol::Sctp, &[5000].into()).unwrap(), []);
             assert_eq!(conntrack.flows(Family::V6, Protocol::Udp, &[5000].into()).unwrap(), []);
             let both = conntrack.flows(Family::V4, Protocol::Udp, &[5000, 5001, 5002].into()).unwrap();

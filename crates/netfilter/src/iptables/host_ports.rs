@@ -125,7 +125,7 @@ pub(crate) fn list_rule_owners(tables: &mut Tables<'_>) -> Result<Vec<RuleOwner>
         let target = rules.iter().find_map(|listed| parse_redirection(&listed.rule));
         owners.extend(target.map(|redirection| RuleOwner {
             is_traceable: is_created_by_cnm,
-            ..RuleOwner::of_container(owner, redirection.target.0)
+            ..RuleOwner::of_container(owner, redirection.target.ip())
         }));
     }
     Ok(owners)

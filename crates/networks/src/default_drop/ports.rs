@@ -73,7 +73,7 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
             ..DefaultDropChain::default()
         };
         for port in &ports {
-            let (address, _) = port.target;
+            let address = port.target.ip();
             let Some(family_chain) =
                 family_chains.iter().find(|family_chain| family_chain.family == Family::of(address))
             else {
@@ -115,7 +115,7 @@ pub(crate) fn forwarded_ports(firewall: &mut HostFirewall) -> Result<Vec<Redirec
     let container_ports = if remote.is_empty() { BTreeMap::new() } else { ingress_container_ports() };
     for (protocol, port) in remote {
         let container_port = container_ports.get(&(protocol.number(), port)).copied().unwrap_or(UNKNOWN_PORT);
-        let target = (ingress_addresses(Family::V4).addr(), container_port);
+        let target = SocketAddr::new(ingress_addresses(Family::V4).addr(), container_port);
         ports.push(Redirection { protocol, port, host: None, target });
     }
     Ok(ports)
@@ -143,7 +143,7 @@ pub(crate) fn ports_left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection>
 pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
     let addresses: BTreeSet<_> = attachments.iter().flat_map(Attachment::ips).collect();
     let mut ports = ports_left_to_ufw(&default_drop_chains()?);
-    ports.retain(|port| addresses.contains(&port.target.0));
+    ports.retain(|port| addresses.contains(&port.target.ip()));
     Ok(ufw_advice(&ports))
 }
 
@@ -169,7 +169,7 @@ fn ufw_advice(ports: &[Redirection]) -> String {
 /// Formats the `ufw route allow` commands that open `ports`, one indented line for each port range. The commands name
 /// the container port rather than the host port, because ufw filters after DNAT.
 pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
-    let targets: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.target.1)).collect();
+    let targets: BTreeSet<(Protocol, u16)> = ports.iter().map(|port| (port.protocol, port.target.port())).collect();
     let targets = Vec::from_iter(targets.into_iter().filter(|(_, port)| *port != UNKNOWN_PORT));
     let mut text = String::new();
     for range in targets.chunk_by(|(protocol, port), next| *next == (*protocol, port.wrapping_add(1))) {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn the_advice_to_close_ports_leaves_out_the_ports_of_pods() {
-        let port = |port| Redirection { protocol: Protocol::Tcp, port, host: None, target: ([10, 0, 0, 2].into(), 80) };
+        let port = |port| Redirection { protocol: Protocol::Tcp, port, host: None, target: ([10, 0, 0, 2], 80).into() };
         let mut chain = DefaultDropChain { open: vec![port(80), port(81)], ..DefaultDropChain::default() };
         assert!(!chain.describe().contains("acceptPublishedPorts"));
 
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn ufw_gets_the_containers_ports_and_ranges_of_them() {
-        let port = |(protocol, to)| Redirection { protocol, port: 1, host: None, target: ([10, 0, 0, 2].into(), to) };
+        let port = |(protocol, to)| Redirection { protocol, port: 1, host: None, target: ([10, 0, 0, 2], to).into() };
         let ports = [(Protocol::Tcp, 81), (Protocol::Tcp, 80), (Protocol::Tcp, 80), (Protocol::Udp, 82)].map(port);
         let expected = "  ufw route allow to any port 80:81 proto tcp\n  ufw route allow to any port 82 proto udp\n";
         assert_eq!(ufw_commands(&ports), expected);

@@ -98,7 +98,7 @@ pub(super) fn examine_port_conflicts(
     // Group by host port, protocol and IP family. `target.0` is the container's address.
     let mut by_port: BTreeMap<_, Vec<&HeldPort<'_>>> = BTreeMap::new();
     for held_port in &held {
-        let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.0.is_ipv6());
+        let key = (held_port.port.port, held_port.port.protocol, held_port.port.target.ip().is_ipv6());
         by_port.entry(key).or_default().push(held_port);
     }
     let mut reported = BTreeSet::new();
@@ -143,10 +143,10 @@ fn examine_ports_of_exited_containers(
     for exited in held_ports::list_by_netns_state(runtime, attachments, NetnsState::Deleted)? {
         let port = exited.port.port;
         let protocol = exited.port.protocol;
-        let (target, _) = exited.port.target;
+        let target = exited.port.target.ip();
         // If a running container has reused the exited container's address, the port's rules may belong to the running
         // container.
-        if held.iter().any(|held_port| held_port.port.target.0 == target) {
+        if held.iter().any(|held_port| held_port.port.target.ip() == target) {
             continue;
         }
         // Of the containers that publish the same port, the first gets the connections, and later ones wait.

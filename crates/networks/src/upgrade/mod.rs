@@ -208,12 +208,14 @@ fn describe_allow_list(rules: &[AllowRule], networks: &[NetworkConfig], mut port
     // A ufw command cannot express SCTP or an unknown container port, so such ports get no rule here.
     let needs_address = |port: &mut Redirection| {
         port.protocol != model::Protocol::Sctp
-            && port.target.1 != default_drop::UNKNOWN_PORT
+            && port.target.port() != default_drop::UNKNOWN_PORT
             && rules
                 .iter()
                 .any(|rule| rule.matches_port(port) && subnets.iter().any(|subnet| rule.is_allow_list_for(subnet)))
     };
-    for Redirection { protocol, target: (address, port), .. } in ports.extract_if(.., needs_address) {
+    for Redirection { protocol, target, .. } in ports.extract_if(.., needs_address) {
+        let address = target.ip();
+        let port = target.port();
         // If the port's container runs on another host, ufw does not see the container's address. It sees a placeholder
         // address from `range` (240.0.0.0/4 for IPv4), so the rule must allow that whole range.
         let range = ingress_addresses(Family::of(address));

@@ -104,7 +104,7 @@ impl AllowRule {
     ///
     /// ufw filters after DNAT, so the rule is compared with the container's address and port (`port.target`).
     pub(super) fn admits_clients_to(&self, port: &Redirection, subnet: &ContainerSubnet) -> bool {
-        let (address, _) = port.target;
+        let address = port.target.ip();
         subnet.addresses.contains(&address)
             && self.matches_destination(subnet)
             && (!self.restricts_clients() || self.is_allow_list_for(subnet))
@@ -114,7 +114,7 @@ impl AllowRule {
 
     /// Whether the rule matches a published port's protocol and container port.
     pub(super) fn matches_port(&self, port: &Redirection) -> bool {
-        let (_, number) = port.target;
+        let number = port.target.port();
         self.protocol.as_ref().is_none_or(|protocol| *protocol == port.protocol.to_string())
             && (self.ports.is_empty() || self.ports.iter().any(|range| range.contains(&number)))
     }
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn only_rules_for_some_clients_of_the_subnet_are_allow_lists() {
         let subnet = ContainerSubnet { device: "cni0".into(), addresses: "10.88.0.0/16".parse().unwrap() };
-        let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2].into(), 80) };
+        let web = Redirection { protocol: Protocol::Tcp, port: 8080, host: None, target: ([10, 88, 0, 2], 80).into() };
         for (line, is_allow_list, admits_clients_to_web) in [
             ("-s 192.0.2.0/24 -p tcp -m tcp --dport 80 -j ACCEPT", true, true),
             ("-s 10.0.0.0/8 -p tcp -m multiport --dports 22,70:90 -j ACCEPT", true, true),

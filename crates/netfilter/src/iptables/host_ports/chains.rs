@@ -45,6 +45,6 @@ pub(super) fn parse_redirection(rule: &Rule) -> Option<Redirection> {
         protocol: PROTOCOLS.into_iter().find(|protocol| Some(protocol.number()) == rule.protocol)?,
         port,
         host: rule.destination.as_ref().map(|destination| destination.value.addr()),
-        target: (target.ip(), target.port()),
+        target,
     })
 }

@@ -100,7 +100,7 @@ fn ports_are_deleted_by_names_alone() {
     tables.apply(changes);
     assert_eq!(tables.texts(NAT, HOSTPORT_DNAT), Vec::<String>::new());
     assert!(!tables.has_chain(NAT, "CNI-DN-6fa081a84f4feb16e3c81").unwrap());
-    let targets: Vec<_> = deleted.iter().map(|one| (one.port, one.target.1)).collect();
+    let targets: Vec<_> = deleted.iter().map(|one| (one.port, one.target.port())).collect();
     assert_eq!(targets, [(8080, 80), (53, 53)]);
 }
 

@@ -9,7 +9,7 @@
 //! In these maps, fields of the nftables type `mark` hold plain 32-bit numbers, not packet marks.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use model::{Family, Hairpin, Owner, OwnerTag, Protocol, Publication, PublishedPort};
 
@@ -205,7 +205,7 @@ impl Entry {
 
     pub(super) fn redirection(&self) -> Redirection {
         let HostPort { protocol, port, .. } = self.host_port;
-        Redirection { protocol, port, host: self.host, target: (self.target, self.target_port) }
+        Redirection { protocol, port, host: self.host, target: SocketAddr::new(self.target, self.target_port) }
     }
 
     /// Parses an element of `published4` or `published6`, including the host port in its key.

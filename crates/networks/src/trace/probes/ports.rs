@@ -31,7 +31,7 @@ impl Prober<'_> {
             let addresses = attached_to(self.attachments, name).flat_map(Attachment::ips);
             network_by_address.extend(addresses.map(|address| (address, name.as_str())));
         }
-        let network_of = |port: &Redirection| network_by_address.get(&port.target.0).copied();
+        let network_of = |port: &Redirection| network_by_address.get(&port.target.ip()).copied();
 
         let mut ports = forwarded_ports(&mut HostFirewall::new(linux::is_own_address))?;
         ports.retain(|port| selection == ProbedPorts::All || network_of(port).is_some());
@@ -41,7 +41,7 @@ impl Prober<'_> {
         let mut seen_networks = HashSet::new();
         let mut seen_containers = HashSet::new();
         ports.sort_by_cached_key(|port| {
-            (!seen_networks.insert(network_of(port)), !seen_containers.insert(port.target.0))
+            (!seen_networks.insert(network_of(port)), !seen_containers.insert(port.target.ip()))
         });
 
         for port in ports.iter().take(MAX_PORTS) {
@@ -69,7 +69,7 @@ impl Prober<'_> {
             model::Protocol::Udp => Protocol::Udp,
             model::Protocol::Sctp => return Ok(None),
         };
-        let mut outside_addresses = find_outside_addresses(self.host, Family::of(port.target.0));
+        let mut outside_addresses = find_outside_addresses(self.host, Family::of(port.target.ip()));
         let Some(uplink_address) = outside_addresses.first().and_then(|first| self.host.source_towards(*first)) else {
             return Ok(None);
         };
@@ -108,7 +108,7 @@ impl Prober<'_> {
             return examine_output(self.host, server, output);
         }
         // `ingress_addresses` is the range of virtual addresses that stand for containers on other hosts.
-        if address == port.target.0 || ingress_addresses(Family::of(address)).contains(&address) {
+        if address == port.target.ip() || ingress_addresses(Family::of(address)).contains(&address) {
             return None;
         }
         Some(Cause::new(
