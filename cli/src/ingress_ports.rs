@@ -18,6 +18,15 @@ pub(crate) struct PublishedPort {
     pub(crate) containers: Vec<String>,
 }
 
+/// Identifies an ingress port. Ports are listed in the order of these fields.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PortKey<'a> {
+    network: &'a str,
+    port: u16,
+    /// The IP protocol number, like 6 for TCP.
+    protocol: u8,
+}
+
 /// An ingress port and its containers. The derived `Ord` compares the fields in this order, so that consecutive ports
 /// of one network and protocol sort next to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -44,7 +53,7 @@ const MIN_RANGE: usize = 17;
 
 /// Returns the ingress ports in the status of `overlay-agent`.
 pub(crate) fn list_ingress_ports(status: &Status) -> Vec<PublishedPort> {
-    let port = |((network, port, protocol), containers): ((&str, u16, u8), Vec<String>)| PublishedPort {
+    let port = |(PortKey { network, port, protocol }, containers): (PortKey<'_>, Vec<String>)| PublishedPort {
         network: network.to_owned(),
         port: format!("{port}/{}", protocol_name(protocol)),
         containers,
@@ -69,7 +78,7 @@ pub(crate) fn port_rows(status: &Status) -> Vec<[String; 3]> {
     });
     let mut ports: Vec<PortEntry<'_>> = ports
         .into_iter()
-        .map(|((network, port, protocol), containers)| PortEntry { network, protocol, port, containers })
+        .map(|(PortKey { network, port, protocol }, containers)| PortEntry { network, protocol, port, containers })
         .collect();
     ports.sort();
 
@@ -92,17 +101,18 @@ fn lower_bound(port: &IngressPort) -> IngressPort {
     IngressPort { target: ([0; 4], 0).into(), closed: false, ..*port }
 }
 
-/// Groups the containers by (network, port, protocol). Each container is formatted as its name, its host and its
+/// Groups the containers by ingress port. Each container is formatted as its name, its host and its
 /// `remark`.
 fn containers_by_port(
     status: &Status,
     remark: impl Fn(&Endpoint, &IngressPort) -> &'static str,
-) -> BTreeMap<(&str, u16, u8), Vec<String>> {
-    let mut ports: BTreeMap<(&str, u16, u8), Vec<String>> = BTreeMap::new();
+) -> BTreeMap<PortKey<'_>, Vec<String>> {
+    let mut ports: BTreeMap<PortKey<'_>, Vec<String>> = BTreeMap::new();
     for network in &status.networks {
         for located in &network.endpoints {
             for port in &located.endpoint.ports {
-                let containers = ports.entry((&network.definition.name, port.port, port.protocol)).or_default();
+                let key = PortKey { network: &network.definition.name, port: port.port, protocol: port.protocol };
+                let containers = ports.entry(key).or_default();
                 let name = located.endpoint.short_name();
                 let remark = remark(&located.endpoint, port);
                 let text = format!("{name} ({}{remark})", located.host);

@@ -20,7 +20,7 @@ pub(super) fn networks() -> Vec<CompletionCandidate> {
 pub(super) fn sandboxes() -> Vec<CompletionCandidate> {
     let attachments = Runtime::from_environment().cache.read().unwrap_or_default().attachments;
     let mut names: BTreeSet<String> = attachments.iter().filter_map(container::name).map(str::to_owned).collect();
-    names.extend(named_netns::list().unwrap_or_default().into_iter().map(|(name, _)| name));
+    names.extend(named_netns::list().unwrap_or_default());
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 

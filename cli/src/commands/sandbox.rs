@@ -82,7 +82,8 @@ pub(crate) fn list(runtime: &Runtime, style: Style) -> Result<Output, Error> {
 
     let mut rows = Vec::new();
     let mut json = Vec::new();
-    for (name, is_namespace) in names {
+    for name in names {
+        let is_namespace = named_netns::is_namespace(&named_netns::path(&name));
         let sandbox = Sandbox::from_argument(&name)?;
         let connected = attachments.clone().map(|mut attachments| {
             attachments.retain(|attachment| sandbox.is_at(&attachment.netns));

@@ -89,17 +89,11 @@ pub fn remove(name: &str) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Returns the names of all files in [`DIRECTORY`], sorted, and whether each is a namespace. Unmounting a namespace
-/// leaves an empty file behind.
+/// Returns the names of all files in [`DIRECTORY`], sorted. Empty if the directory does not exist.
 ///
-/// # Errors
-/// If the directory cannot be read. If it does not exist, there are no names.
-pub fn list() -> io::Result<Vec<(String, bool)>> {
-    let with_kind = |name: String| {
-        let is_namespace = is_namespace(&path(&name));
-        (name, is_namespace)
-    };
-    Ok(file_names(Path::new(directory()))?.into_iter().map(with_kind).collect())
+/// A file may be no namespace, because unmounting a namespace leaves an empty file behind; see [`is_namespace`].
+pub fn list() -> io::Result<Vec<String>> {
+    file_names(Path::new(directory()))
 }
 
 /// Whether the file at `path` is a namespace.

@@ -154,14 +154,22 @@ fn parse(message: &Message<'_>) -> Option<ListedEntry> {
     parse_entry(header, attributes, parse_mac(attributes)?)
 }
 
-/// Parses a notification about an entry: whether it exists now, and the entry.
-///
-/// The kernel reports a deleted neighbour without its MAC address, so such an entry has `Mac::PLACEHOLDER`.
+/// The kernel's notification that an entry was added, changed or deleted.
+#[derive(Debug)]
+pub struct Notification {
+    /// Whether the entry exists after the change.
+    pub exists: bool,
+    /// The entry. The kernel reports a deleted neighbour without its MAC address, so that entry has `Mac::PLACEHOLDER`.
+    pub entry: ListedEntry,
+}
+
+/// Parses a notification about a forwarding or neighbour entry.
 #[must_use]
-pub fn parse_notification(message: &Message<'_>) -> Option<(bool, ListedEntry)> {
+pub fn parse_notification(message: &Message<'_>) -> Option<Notification> {
     let exists = message.kind == RTM_NEWNEIGH;
     let (header, attributes) = message.parts(if exists { RTM_NEWNEIGH } else { RTM_DELNEIGH }, HEADER)?;
-    Some((exists, parse_entry(header, attributes, parse_mac(attributes).unwrap_or(Mac::PLACEHOLDER))?))
+    let mac = parse_mac(attributes).unwrap_or(Mac::PLACEHOLDER);
+    Some(Notification { exists, entry: parse_entry(header, attributes, mac)? })
 }
 
 fn parse_mac(attributes: Attributes<'_>) -> Option<Mac> {

@@ -29,11 +29,35 @@ const FIB_RULE_INVERT: u32 = 2;
 pub struct Packet<'a> {
     /// The packet's destination address.
     pub to: IpAddr,
-    /// The packet's source address, and the index and name of its input link: 0 and `lo` if the host sends the packet.
-    /// `None` if the host sends it from any of its addresses.
-    pub from: Option<(IpAddr, u32, &'a str)>,
+    /// Where the packet comes from. `None` if the host sends it from any of its addresses.
+    pub from: Option<Source<'a>>,
     /// The packet's firewall mark, or 0.
     pub mark: u32,
+}
+
+/// The source address of a packet, and the link on which the packet has arrived.
+#[derive(Debug, Clone, Copy)]
+pub struct Source<'a> {
+    /// The packet's source address.
+    pub address: IpAddr,
+    /// The index of the input link. `None` if the host itself sends the packet.
+    link_index: Option<u32>,
+    /// The name of the input link, as routing rules match it with `iif`.
+    pub link_name: &'a str,
+}
+
+impl<'a> Source<'a> {
+    /// Describes a packet that the host itself sends. Routing rules match such a packet as `iif lo`.
+    #[must_use]
+    pub const fn local(address: IpAddr) -> Self {
+        Self { address, link_index: None, link_name: "lo" }
+    }
+
+    /// Describes a packet that has arrived on a link.
+    #[must_use]
+    pub const fn on_link(address: IpAddr, link_index: u32, link_name: &'a str) -> Self {
+        Self { address, link_index: Some(link_index), link_name }
+    }
 }
 
 impl Packet<'_> {
@@ -103,10 +127,10 @@ impl RoutingTable {
         batch.message(RTM_GETROUTE, 0, &header);
         batch.ip(RTA_DST, to);
         batch.nonzero_u32(RTA_MARK, mark);
-        if let Some((source, link, _)) = from {
-            batch.ip(RTA_SRC, source);
-            if link != 0 {
-                batch.u32(RTA_IIF, link);
+        if let Some(source) = from {
+            batch.ip(RTA_SRC, source.address);
+            if let Some(link_index) = source.link_index {
+                batch.u32(RTA_IIF, link_index);
             }
         }
         let reply = socket.ask(&batch, parse_route);
@@ -138,7 +162,7 @@ impl RoutingTable {
 
         // rp_filter and disabled forwarding are checked only for an IPv4 packet that has arrived on a link.
         let link = match packet.from {
-            Some((source, input_index, input_name)) if source.is_ipv4() && input_index != 0 => input_name,
+            Some(source) if source.address.is_ipv4() && source.link_index.is_some() => source.link_name,
             _ => return Ok("a missing route".into()),
         };
         let is_source_invalid = self.look_up(packet)?.is_err_and(|refusal| matches!(refusal.errno, EINVAL | EXDEV));
@@ -190,9 +214,9 @@ impl RoutingTable {
         let list = |batch: &mut Batch| batch.list(RTM_GETRULE, &[0; HEADER]);
         let mut rules = self.0.dump(Netns::Host, "list routing rules", list, parse_rule)?;
         rules.retain(|rule| {
-            let (source, link) = from.map_or((None, "lo"), |(source, _, link)| (Some(source), link));
+            let link = from.map_or("lo", |source| source.link_name);
             let matches = rule.dst.contains(&to)
-                && source.map_or(rule.src.prefix_len() == 0, |source| rule.src.contains(&source))
+                && from.map_or(rule.src.prefix_len() == 0, |source| rule.src.contains(&source.address))
                 && (rule.mark ^ mark) & rule.mark_mask == 0
                 && rule.iif.as_ref().is_none_or(|iif| iif == link);
             Family::of(rule.dst.addr()) == Family::of(to) && (matches || rule.is_inverted)

@@ -202,9 +202,8 @@ pub(super) fn ports(
     });
 
     let mut ports = IngressPorts::new();
-    // The ports that a network cannot publish here because they are taken. The key is the network's VNI and name, the
-    // protocol, and a description of who has the port.
-    let mut conflicts: BTreeMap<(Vni, &str, Protocol, String), Vec<u16>> = BTreeMap::new();
+    // The port numbers that each conflict affects.
+    let mut conflicts: BTreeMap<Conflict<'_>, Vec<u16>> = BTreeMap::new();
     let mut owners: BTreeMap<(Protocol, u16), &str> = BTreeMap::new();
     for (network, port, targets) in candidates {
         let (protocol, number) = port;
@@ -221,11 +220,12 @@ pub(super) fn ports(
         };
 
         if !targets.targets.is_empty() {
-            conflicts.entry((network.vni, network.name(), protocol, taken_by)).or_default().push(number);
+            let conflict = Conflict { vni: network.vni, name: network.name(), protocol, taken_by };
+            conflicts.entry(conflict).or_default().push(number);
         }
     }
 
-    let problems = conflicts.into_iter().map(|((vni, name, protocol, taken_by), numbers)| {
+    let problems = conflicts.into_iter().map(|(Conflict { vni, name, protocol, taken_by }, numbers)| {
         let more = and_more(numbers.len() - 1);
         let verb = if numbers.len() > 1 { "belong" } else { "belongs" };
         let what = format!("port {}/{protocol}{more} of this host {verb} to {taken_by}", numbers[0]);
@@ -233,6 +233,17 @@ pub(super) fn ports(
         Problem { host: None, ..network_problem(vni, name, "", &what, advice) }
     });
     (ports, problems.collect())
+}
+
+/// A network that cannot publish some ports on this host, because another network or a container has them.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Conflict<'a> {
+    vni: Vni,
+    /// The network's name.
+    name: &'a str,
+    protocol: Protocol,
+    /// Who has the ports, in words for the problem's message.
+    taken_by: String,
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ pub(super) fn apply_notifications(
     remote: &RemoteNetworks,
 ) -> bool {
     let changes = received.datagrams.iter().flat_map(|datagram| messages(datagram));
-    for (exists, changed) in changes.filter_map(|message| neighbour::parse_notification(&message)) {
+    for neighbour::Notification { exists, entry: changed } in
+        changes.filter_map(|message| neighbour::parse_notification(&message))
+    {
         // Skip the entries that a control plane has written (`extern_learn`), and the entries for the MAC address of
         // the bridge or port itself.
         if changed.is_external() || changed.is_own_address() {

@@ -37,9 +37,8 @@ pub(crate) struct ForwardAccept {
     /// `acceptPublishedPorts`: whether the `inbound` connections are accepted. With `None`, they are accepted
     /// everywhere except in a `FORWARD` chain that ufw manages.
     pub(crate) accepts_published: Option<bool>,
-    /// The chain names that reveal the subnet's `acceptPublishedPorts`, each with the value that it stands for. cnm
-    /// stores this setting in the kernel by creating an empty chain with one of these names.
-    pub(crate) setting_chains: Vec<(String, bool)>,
+    /// The chains that may exist to store the subnet's `acceptPublishedPorts` in the kernel.
+    pub(crate) setting_chains: Vec<SettingChain>,
     /// Whether iptables accepts the subnet's outgoing packets and their responses before the host's own rules, as with
     /// the reference plugin.
     pub(crate) precedes_host_rules: bool,
@@ -47,6 +46,13 @@ pub(crate) struct ForwardAccept {
     pub(crate) comment: String,
     /// Name of the iptables chain that accepts packets from the subnet, and responses.
     pub(crate) chain: String,
+}
+
+/// An empty chain that stores a value of `acceptPublishedPorts`: if the chain exists, the subnet has that value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SettingChain {
+    pub(crate) name: String,
+    pub(crate) accepts_published: bool,
 }
 
 /// The new connections to a subnet that may be accepted.

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use model::{Forwarding, Ingress, KernelError, Owner, OwnerTag, ingress_addresses};
 
 use crate::foreign::firewalld::Member;
-use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections};
+use crate::foreign::forward_accept::{COMMENT_PREFIX, ForwardAccept, InboundConnections, SettingChain};
 use crate::nftables::definition::{ChainKind, INET, Scope, SharedChain, hash_to_key};
 use crate::nftables::features::forward_filter::{FIREWALL_OWNERS, FIREWALLD_SUBNETS, MINIMAL_BASE};
 use crate::nftables::features::ingress_policy::{ISOLATED, SAME_BRIDGE};
@@ -70,7 +70,8 @@ pub(crate) fn accept_of(chain: &SharedChain) -> Option<ForwardAccept> {
     let mut setting_chains = Vec::new();
     for kind in [&ACCEPT, &ACCEPT_BESIDE_IPTABLES] {
         let name = |argument: &str| SharedChain { kind, arguments: vec![argument.into()], ..chain.clone() }.name();
-        setting_chains.extend([(name(OUTBOUND_SUFFIX), false), (name(PUBLISHED_SUFFIX), true)]);
+        setting_chains.push(SettingChain { name: name(OUTBOUND_SUFFIX), accepts_published: false });
+        setting_chains.push(SettingChain { name: name(PUBLISHED_SUFFIX), accepts_published: true });
     }
     Some(ForwardAccept {
         setting_chains,
@@ -94,14 +95,14 @@ pub(crate) fn with_settings(nft: &mut Nft, accepts: &[ForwardAccept]) -> Result<
 /// Returns the netlink requests that read `acceptPublishedPorts` from the kernel. The value is stored in a chain's
 /// name, so there is one request for each possible name.
 pub(crate) fn setting_requests(accepts: &[ForwardAccept]) -> Vec<Request<'_>> {
-    accepts.iter().flat_map(|accept| &accept.setting_chains).map(|(name, _)| Request::Chain(INET, name)).collect()
+    accepts.iter().flat_map(|accept| &accept.setting_chains).map(|chain| Request::Chain(INET, &chain.name)).collect()
 }
 
 /// Whether the option `acceptPublishedPorts` has changed. `accepts` has the wanted value, and the `replies` to
 /// [`setting_requests`] show the value that is stored in the kernel.
 pub(crate) fn has_other_accept_setting(accepts: &[ForwardAccept], replies: &[Reply]) -> bool {
     let mut chains = accepts.iter().flat_map(|accept| &accept.setting_chains).zip(replies);
-    chains.any(|((_, value), reply)| reply.exists() && accepts[0].accepts_published != Some(*value))
+    chains.any(|(chain, reply)| reply.exists() && accepts[0].accepts_published != Some(chain.accepts_published))
 }
 
 /// Returns a copy of `incomplete` with the option `acceptPublishedPorts` filled in, like [`with_settings`]. `replies`
@@ -116,7 +117,7 @@ pub(crate) fn with_settings_from_replies(
         let existing = accept.setting_chains.iter().zip(replies.by_ref()).filter(|(_, reply)| reply.exists());
         // A chain's name stores the network's `acceptPublishedPorts`. If one chain says true and another says false,
         // `min` chooses false.
-        let mut network_setting = existing.map(|((_, value), _)| *value).min();
+        let mut network_setting = existing.map(|(chain, _)| chain.accepts_published).min();
         if accept.subnet == ingress_addresses(accept.family()) {
             // `accept.subnet` is the routing mesh's address range (240.0.0.0/4 for IPv4), not the network's subnet. The
             // chain that stores `acceptPublishedPorts` is named after the network's subnet, so the look-up above cannot

@@ -321,28 +321,36 @@ pub(crate) const REQUESTS: [Request<'static>; 4] = [
 /// `known` has the addresses of the attachments to delete. The reference plugin's rules can be found only by these
 /// addresses.
 pub(crate) fn find_programs_with_rules(
-    nft: Option<&mut Nft>,
+    mut nft: Option<&mut Nft>,
     replies: &[Reply],
     known: &[&Forwarding],
 ) -> Result<Vec<Program>, KernelError> {
-    // `replies` has the order of `REQUESTS`.
-    let exists = |index: usize| replies.get(index).is_some_and(Reply::exists);
-    let has_cnm_forward = [exists(0), exists(1)];
-    let has_cni_forward = [exists(2), exists(3)];
+    let chain_exists = |family, chain| {
+        let wanted = Request::Chain(nft_table(family, FILTER), chain);
+        REQUESTS.iter().zip(replies).any(|(request, reply)| *request == wanted && reply.exists())
+    };
 
-    let mut has_rules_in_nft = has_cnm_forward;
-    let Some(nft) = nft else { return Ok(candidate_variants(has_rules_in_nft, FILTER)) };
+    let mut families_with_rules = Vec::new();
     for family in Family::BOTH {
-        let index = family as usize;
+        if chain_exists(family, CNM_FORWARD) {
+            families_with_rules.push(family);
+            continue;
+        }
+
+        // Without `CNM-FORWARD`, cnm has no rules for single addresses, but the reference plugin may have some.
         let has_address =
             known.iter().any(|forwarding| FamilyForwarding { forwarding, family }.addresses().next().is_some());
-        // Without `CNM-FORWARD`, cnm has no rules for single addresses, but the reference plugin may have some.
-        if !has_rules_in_nft[index] && has_cni_forward[index] && has_address {
+        if has_address
+            && chain_exists(family, CNI_FORWARD)
+            && let Some(nft) = nft.as_deref_mut()
+        {
             let rules = nft.rules(nft_table(family, FILTER), CNI_FORWARD)?;
-            has_rules_in_nft[index] = rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept));
+            if rules.iter().any(|rule| rule.verdict == Some(Verdict::Accept)) {
+                families_with_rules.push(family);
+            }
         }
     }
-    Ok(candidate_variants(has_rules_in_nft, FILTER))
+    Ok(candidate_variants(&families_with_rules, FILTER))
 }
 
 /// Deletes the forwarding rules of the attachments that `to_remove` selects. The reference plugin's rules name no

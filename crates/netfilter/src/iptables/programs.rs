@@ -101,13 +101,12 @@ impl Program {
 
 /// Returns the iptables variants that may hold rules of cnm or the reference plugins:
 ///
-/// - `iptables-nft`, for each family in which the caller has found the wanted table or chain. `found_in_nft` is
-///   `[IPv4, IPv6]`.
+/// - `iptables-nft`, for each family in `found_in_nft`, where the caller has found the wanted table or chain.
 /// - `iptables-legacy`, for each family in which it has `table`.
-pub(crate) fn candidate_variants(found_in_nft: [bool; 2], table: &str) -> Vec<Program> {
+pub(crate) fn candidate_variants(found_in_nft: &[Family], table: &str) -> Vec<Program> {
     let mut programs = Vec::new();
     for family in Family::BOTH {
-        if found_in_nft[family as usize] {
+        if found_in_nft.contains(&family) {
             programs.push(Program { variant: Variant::Nft, family });
         }
         if has_legacy_table(family, table) {

@@ -19,7 +19,7 @@ use crate::iptables::change::{Change, ListedRule};
 use crate::iptables::nf_tables_variant::{self, hook, nft_table};
 use crate::iptables::programs::{Program, Variant, candidate_variants};
 use crate::iptables::rule::Rule;
-use crate::wire::{ChainState, Nft, Reply, Request};
+use crate::wire::{ChainState, Nft, Request};
 
 /// The table with the chain `FORWARD`.
 pub(crate) const FILTER: &str = "filter";
@@ -354,9 +354,13 @@ pub(crate) fn find_iptables_variants(
         chain.map_or(Request::Table(table), |chain| Request::Chain(table, chain))
     });
     let replies = nft.map_or(Ok(Vec::new()), |nft| nft.ask(&requests).map(|view| view.replies))?;
-    // The two replies say whether `iptables-nft` has the wanted table or chain, for IPv4 and for IPv6.
-    // `candidate_variants` adds `iptables-legacy` if that variant has the table.
-    Ok(candidate_variants([0, 1].map(|at| replies.get(at).is_some_and(Reply::exists)), table))
+    let mut found_in_nft = Vec::new();
+    for (family, reply) in Family::BOTH.into_iter().zip(&replies) {
+        if reply.exists() {
+            found_in_nft.push(family);
+        }
+    }
+    Ok(candidate_variants(&found_in_nft, table))
 }
 
 /// Whether `iptables-nft` or `iptables-legacy` has a chain with this name.

@@ -6,7 +6,7 @@ use cni::Error;
 use libcni::cache::Attachment;
 use libcni::container::describe;
 use linux::outside_address;
-use linux::routing_table::{ChosenRoute, Packet, RoutingTable};
+use linux::routing_table::{ChosenRoute, Packet, RoutingTable, Source};
 use model::{Family, LinkKind, OwnerTag};
 use packet_trace::Namespace;
 use system::message::and_more;
@@ -62,7 +62,7 @@ impl HostRouting<'_> {
                 // Test two packets that the host itself sends (input link `lo`, given with index 0): one without a
                 // source address, and one from the gateway address. Only the second packet reveals a policy rule that
                 // matches the containers' subnet as source.
-                for from in [None, Some((routed.gateway, 0, "lo"))] {
+                for from in [None, Some(Source::local(routed.gateway))] {
                     if let Some(error) =
                         self.examine_inbound(&routed, Packet { to: routed.address.addr(), from, mark: 0 })?
                     {
@@ -115,8 +115,11 @@ impl HostRouting<'_> {
         let gateway_link = routed.gateway_link;
         // Normally, only the default route matches this address.
         let internet_address = outside_address(Family::of(address));
-        let packet =
-            Packet { to: internet_address, from: Some((address, gateway_link.index, &gateway_link.name)), mark: 0 };
+        let packet = Packet {
+            to: internet_address,
+            from: Some(Source::on_link(address, gateway_link.index, &gateway_link.name)),
+            mark: 0,
+        };
         let Some(route) = self.table.route(packet)? else {
             // A missing route is no fault in a VRF, or if the host itself has no route to the Internet.
             if gateway_link.master != 0 {
@@ -151,7 +154,7 @@ impl HostRouting<'_> {
         }
         self.examine_inbound(
             routed,
-            Packet { to: address, from: Some((internet_address, uplink.index, &uplink.name)), mark: 0 },
+            Packet { to: address, from: Some(Source::on_link(internet_address, uplink.index, &uplink.name)), mark: 0 },
         )
     }
 

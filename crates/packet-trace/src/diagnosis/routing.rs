@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use cni::Error;
-use linux::routing_table::Packet;
+use linux::routing_table::{Packet, Source};
 use netfilter::tracer::{HookPoint, Layer, Position};
 
 use super::firewall::INTERNAL_ADVICE;
@@ -25,16 +25,19 @@ fn packet_at<'a>(hop: &Hop<'a>) -> Packet<'a> {
     {
         input = port.master;
     }
-    // A locally generated packet has no input link (0). Routing rules match it as `iif lo`.
-    let name = if input == 0 { "lo" } else { hop.namespace.link_name(input) };
-    let from = Some((checkpoint.headers.source.ip(), input, name));
-    Packet { to: checkpoint.headers.destination.ip(), from, mark: checkpoint.mark }
+    let address = checkpoint.headers.source.ip();
+    // The input link is 0 if the packet was generated in this network namespace.
+    let source = if input == 0 {
+        Source::local(address)
+    } else {
+        Source::on_link(address, input, hop.namespace.link_name(input))
+    };
+    Packet { to: checkpoint.headers.destination.ip(), from: Some(source), mark: checkpoint.mark }
 }
 
-/// Returns the inputs of a route lookup for a locally generated packet. Such a packet has no input link (0), and
-/// routing rules match it as `iif lo`.
+/// Returns the inputs of a route lookup for a locally generated packet.
 pub(super) const fn local_packet(source: IpAddr, destination: IpAddr) -> Packet<'static> {
-    Packet { from: Some((source, 0, "lo")), ..Packet::to(destination) }
+    Packet { from: Some(Source::local(source)), ..Packet::to(destination) }
 }
 
 /// Describes the route that has chosen the output link of a hop.
@@ -128,8 +131,8 @@ pub(crate) fn explain_missing_route(
     // If a sysctl has refused the packet, `reason` contains the sysctl's path and value.
     let cause = Cause::new(CauseKind::Routing, text);
     Ok(match packet.from {
-        Some((source, _, link)) if reason.contains("/rp_filter=") => {
-            cause.with_advice(format!("route {source} through {link}, or relax rp_filter"))
+        Some(Source { address, link_name, .. }) if reason.contains("/rp_filter=") => {
+            cause.with_advice(format!("route {address} through {link_name}, or relax rp_filter"))
         }
         _ if reason.contains("/forwarding=") => cause.with_advice(FORWARDING_ADVICE),
         _ => cause,

@@ -257,7 +257,7 @@ impl KernelState {
             Change::SetRemote(link, entry) | Change::SetLocal(link, entry) => {
                 let origin = if matches!(change, Change::SetRemote(..)) { Origin::ControlPlane } else { Origin::Local };
                 let created = entry_message(RTM_NEWNEIGH, link, entry, origin);
-                let (_, listed) = neighbour::parse_notification(&netlink::messages(&created).next().unwrap()).unwrap();
+                let listed = neighbour::parse_notification(&netlink::messages(&created).next().unwrap()).unwrap().entry;
                 overlay.entries.insert(entry.into(), listed);
                 (RTM_NEWNEIGH, listed)
             }
