@@ -5,8 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{Icmpv4Packet, Icmpv6Packet, IpRepr, TcpPacket, UdpPacket};
 
+// The protocol numbers in the IP header.
+pub(crate) const ICMP: u8 = 1;
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
+pub(crate) const ICMPV6: u8 = 58;
+
 pub(crate) const UDP_HEADER_LENGTH: u16 = 8;
 const HOP_LIMIT: u8 = 64;
 

@@ -8,14 +8,19 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 
+use model::Family;
 use netfilter::Connection;
 use netfilter::tracer::{Headers, Pattern, Stop};
 
-use crate::packet::{TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
+use crate::packet::{ICMP, ICMPV6, TCP, UDP, UDP_HEADER_LENGTH, ip_packet, udp_packet};
 
 pub(crate) const SYN: u8 = 0x02;
 pub(crate) const RST: u8 = 0x04;
 pub(crate) const ACK: u8 = 0x10;
+
+// The message types of a ping.
+const ICMP_ECHO: u8 = 8;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
 
 // Offsets from the start of the transport header.
 const DESTINATION_PORT: u32 = 2;
@@ -260,16 +265,16 @@ impl Probe {
     }
 
     const fn ip_header_length(&self) -> u16 {
-        if self.source.is_ipv6() { 40 } else { 20 }
+        Family::of(self.source.ip()).ip_header_length()
     }
 
     /// Returns the protocol number of ICMP or ICMPv6.
     const fn icmp_protocol(&self) -> u8 {
-        if self.source.is_ipv6() { 58 } else { 1 }
+        if self.source.is_ipv6() { ICMPV6 } else { ICMP }
     }
 
     const fn echo_request_type(&self) -> u8 {
-        if self.source.is_ipv6() { 128 } else { 8 }
+        if self.source.is_ipv6() { ICMPV6_ECHO_REQUEST } else { ICMP_ECHO }
     }
 }
 

@@ -26,4 +26,13 @@ impl Family {
     pub const fn is_v6(self) -> bool {
         matches!(self, Self::V6)
     }
+
+    /// Returns the length of the family's IP header in bytes, without IPv4 options and IPv6 extension headers.
+    #[must_use]
+    pub const fn ip_header_length(self) -> u16 {
+        match self {
+            Self::V4 => 20,
+            Self::V6 => 40,
+        }
+    }
 }

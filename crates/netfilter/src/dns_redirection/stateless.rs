@@ -77,7 +77,7 @@ fn port_unreachable_rule(address: IpAddr, socket: SocketAddr) -> Rule {
 
     // An ICMP error quotes the query's IP header. These are the lengths of that header and of its last field, the
     // destination address.
-    let ip_header_length = if address.is_ipv6() { 40 } else { 20 };
+    let ip_header_length = u32::from(Family::of(address).ip_header_length());
     let address_length = if address.is_ipv6() { 16 } else { 4 };
     let daddr = Selector::Payload {
         base: TRANSPORT_HEADER,

@@ -8,6 +8,32 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use crate::iptables::rule::{Match, Target};
 use crate::wire::octets;
 
+/// The offsets of fields, in bytes from the start of their C structure.
+mod offset {
+    /// `dpts` of `struct xt_tcp` and `struct xt_udp`.
+    pub(super) const DESTINATION_PORTS: usize = 4;
+    /// `match_flags` of `struct xt_conntrack_mtinfo3`.
+    pub(super) const MATCH_FLAGS: usize = 146;
+    /// `state_mask` of `struct xt_conntrack_mtinfo3`.
+    pub(super) const STATE_MASK: usize = 150;
+    /// `dst_min` of `struct xt_iprange_mtinfo`.
+    pub(super) const DST_MIN: usize = 32;
+    /// `dst_max` of `struct xt_iprange_mtinfo`.
+    pub(super) const DST_MAX: usize = 48;
+    /// `min_addr` of `struct nf_nat_range` and `struct nf_nat_range2`.
+    pub(super) const MIN_ADDR: usize = 4;
+    /// `max_addr` of `struct nf_nat_range` and `struct nf_nat_range2`.
+    pub(super) const MAX_ADDR: usize = 20;
+    /// `min_proto` of `struct nf_nat_range2`: the first port.
+    pub(super) const MIN_PROTO: usize = 36;
+    /// `max_proto` of `struct nf_nat_range2`: the last port.
+    pub(super) const MAX_PROTO: usize = 38;
+    /// `range[0].min_ip` of `struct nf_nat_ipv4_multi_range_compat`.
+    pub(super) const MIN_IP: usize = 8;
+    /// `range[0].max_ip` of `struct nf_nat_ipv4_multi_range_compat`.
+    pub(super) const MAX_IP: usize = 12;
+}
+
 /// A match or target for the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Extension {
@@ -60,8 +86,8 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     let all_ports = [0u16.to_ne_bytes(), u16::MAX.to_ne_bytes()].concat();
     Some(match Protocol::of_number(protocol)? {
         // The first and last source port, then the first and last destination port.
-        Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &all_ports), (4, &port_range)]),
-        Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &all_ports), (4, &port_range)]),
+        Protocol::Tcp => Extension::new("tcp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
+        Protocol::Udp => Extension::new("udp", 0, 16, &[(0, &all_ports), (offset::DESTINATION_PORTS, &port_range)]),
         Protocol::Sctp => {
             // `struct xt_sctp_info` with the flag `XT_SCTP_DEST_PORTS`, and its four chunk type slots unused.
             let flags = 2u32.to_ne_bytes();
@@ -73,10 +99,11 @@ fn destination_port(protocol: u8, port: u16) -> Option<Extension> {
     })
 }
 
-/// Returns a `conntrack` match (`XT_CONNTRACK_STATE`) for the bit mask `states`. The two fields are `match_flags` and
-/// `state_mask` in `struct xt_conntrack_mtinfo3`.
+/// Returns a `conntrack` match for the connection states in the bit mask `states`.
 fn connection_state(states: u16) -> Extension {
-    Extension::new("conntrack", 3, 168, &[(146, &1u16.to_ne_bytes()), (150, &states.to_ne_bytes())])
+    const XT_CONNTRACK_STATE: u16 = 1;
+    let flags = XT_CONNTRACK_STATE.to_ne_bytes();
+    Extension::new("conntrack", 3, 168, &[(offset::MATCH_FLAGS, &flags), (offset::STATE_MASK, &states.to_ne_bytes())])
 }
 
 /// `IP_CT_ESTABLISHED` and `IP_CT_RELATED` as bits.
@@ -106,7 +133,12 @@ impl Match {
             Self::DestinationRange(first, last) => {
                 // `struct xt_iprange_mtinfo` has the source range (unused here), the first and last destination
                 // address, and the flags (2 is `IPRANGE_DST`).
-                Extension::new("iprange", 1, 72, &[(32, &first.octets()), (48, &last.octets()), (64, &[2])])
+                Extension::new(
+                    "iprange",
+                    1,
+                    72,
+                    &[(offset::DST_MIN, &first.octets()), (offset::DST_MAX, &last.octets()), (64, &[2])],
+                )
             }
             Self::Established => connection_state(ESTABLISHED),
             Self::Redirected => connection_state(DNAT),
@@ -122,7 +154,7 @@ impl Match {
                     let text = data.split(|byte| *byte == 0).next().unwrap_or_default();
                     return Some(Self::Comment(String::from_utf8_lossy(text).into_owned()));
                 }
-                b"tcp" | b"udp" => Self::DestinationPort(u16_at(data, 4)?),
+                b"tcp" | b"udp" => Self::DestinationPort(u16_at(data, offset::DESTINATION_PORTS)?),
                 b"sctp" => Self::DestinationPort(u16_at(data, 0)?),
                 b"multiport" => {
                     let ports = (0..usize::from(*data.get(1)?)).map(|index| u16_at(data, 2 + 2 * index));
@@ -132,9 +164,9 @@ impl Match {
                 b"addrtype" => Self::LocalDestination,
                 b"iprange" => {
                     let address = |at: usize| Some(Ipv4Addr::from(<[u8; 4]>::try_from(data.get(at..at + 4)?).ok()?));
-                    Self::DestinationRange(address(32)?, address(48)?)
+                    Self::DestinationRange(address(offset::DST_MIN)?, address(offset::DST_MAX)?)
                 }
-                b"conntrack" if u16_at(data, 150)? == DNAT => Self::Redirected,
+                b"conntrack" if u16_at(data, offset::STATE_MASK)? == DNAT => Self::Redirected,
                 b"conntrack" => Self::Established,
                 _ => return None,
             })
@@ -159,11 +191,21 @@ impl Target {
             Self::Snat(source @ IpAddr::V4(_)) => {
                 let one = 1u32.to_ne_bytes();
                 let address = octets(*source);
-                Extension::new("SNAT", 0, 24, &[(0, &one), (4, &one), (8, &address), (12, &address)])
+                Extension::new(
+                    "SNAT",
+                    0,
+                    24,
+                    &[(0, &one), (4, &one), (offset::MIN_IP, &address), (offset::MAX_IP, &address)],
+                )
             }
             Self::Snat(source) => {
                 let address = octets(*source);
-                Extension::new("SNAT", 1, 40, &[(0, &1u32.to_ne_bytes()), (4, &address), (20, &address)])
+                Extension::new(
+                    "SNAT",
+                    1,
+                    40,
+                    &[(0, &1u32.to_ne_bytes()), (offset::MIN_ADDR, &address), (offset::MAX_ADDR, &address)],
+                )
             }
             Self::Dnat(destination) => {
                 let address = octets(destination.ip());
@@ -171,8 +213,13 @@ impl Target {
                 // The fields of `struct nf_nat_range2` are the flags (`NF_NAT_RANGE_MAP_IPS` and
                 // `NF_NAT_RANGE_PROTO_SPECIFIED`), the first and last address, and the first and last port.
                 let flags = 3u32.to_ne_bytes();
-                let values: [(usize, &[u8]); 5] =
-                    [(0, &flags), (4, &address), (20, &address), (36, &port), (38, &port)];
+                let values: [(usize, &[u8]); 5] = [
+                    (0, &flags),
+                    (offset::MIN_ADDR, &address),
+                    (offset::MAX_ADDR, &address),
+                    (offset::MIN_PROTO, &port),
+                    (offset::MAX_PROTO, &port),
+                ];
                 Extension::new("DNAT", 2, 48, &values)
             }
             Self::SetMark(value, mask) => {
@@ -187,10 +234,14 @@ impl Target {
         let parse = || {
             Some(match name {
                 b"MASQUERADE" => Self::Masquerade,
-                b"SNAT" => Self::Snat(address_at(data, if family.is_v6() { 4 } else { 8 }, family)?),
+                b"SNAT" => Self::Snat(address_at(
+                    data,
+                    if family.is_v6() { offset::MIN_ADDR } else { offset::MIN_IP },
+                    family,
+                )?),
                 b"DNAT" => {
-                    let port = u16::from_be_bytes(data.get(36..38)?.try_into().ok()?);
-                    Self::Dnat(SocketAddr::new(address_at(data, 4, family)?, port))
+                    let port = u16::from_be_bytes(data.get(offset::MIN_PROTO..offset::MAX_PROTO)?.try_into().ok()?);
+                    Self::Dnat(SocketAddr::new(address_at(data, offset::MIN_ADDR, family)?, port))
                 }
                 b"MARK" => Self::SetMark(u32_at(data, 0)?, u32_at(data, 4)?),
                 _ => return None,

@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use model::Family;
 use monitoring::echo;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -27,7 +28,7 @@ pub(super) fn ping_all(
     for destination in destinations {
         // The upper 16 bits are the ICMP identifier. The lower 16 bits are the sequence number, which is always 0.
         let mut request = echo::request(destination, u32::from(identifier) << u16::BITS);
-        let ip_header_length = if source.is_ipv6() { 40 } else { 20 };
+        let ip_header_length = u32::from(Family::of(source).ip_header_length());
         request.resize(request.len().max(size.saturating_sub(ip_header_length) as usize), 0);
         // Sending fails for a destination without a route, which then counts as not replying.
         if socket.send_to(&request, (destination, 0)).is_ok() {
