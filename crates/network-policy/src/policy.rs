@@ -35,7 +35,7 @@ pub(crate) struct Policy {
 }
 
 /// One kind of peer in the `from` or `to` of a rule.
-enum Peer {
+enum PolicyPeer {
     Any,
     Ranges(Vec<(IpAddr, IpAddr)>),
     Group(Group),
@@ -82,9 +82,9 @@ impl Policy {
             for ports in &all_ports {
                 let mut conditions = Vec::new();
                 match &peer {
-                    Peer::Any => {}
-                    Peer::Ranges(ranges) => conditions.push(Condition::AddressRanges(ranges.clone())),
-                    Peer::Group(group) => conditions.push(self.add_group(group.clone())),
+                    PolicyPeer::Any => {}
+                    PolicyPeer::Ranges(ranges) => conditions.push(Condition::AddressRanges(ranges.clone())),
+                    PolicyPeer::Group(group) => conditions.push(self.add_group(group.clone())),
                 }
                 match ports {
                     Ports::Any => {}
@@ -94,7 +94,7 @@ impl Policy {
                         // that is a pod to which the policy applies. For egress, it is the peer.
                         let servers = match (direction, &peer) {
                             (Direction::Ingress, _) => self.selected_pods.clone(),
-                            (Direction::Egress, Peer::Group(Group::Pods(selector))) => selector.clone(),
+                            (Direction::Egress, PolicyPeer::Group(Group::Pods(selector))) => selector.clone(),
                             (Direction::Egress, _) => PodSelector::default(),
                         };
                         conditions.push(self.add_group(Group::NamedPort(servers, name.clone())));
@@ -112,10 +112,10 @@ impl Policy {
         condition
     }
 
-    fn parse_peers(&self, direction: Direction, rule: &Value) -> anyhow::Result<Vec<Peer>> {
+    fn parse_peers(&self, direction: Direction, rule: &Value) -> anyhow::Result<Vec<PolicyPeer>> {
         let entries = items(&rule[if direction == Direction::Ingress { "from" } else { "to" }]);
         if entries.len() == 0 {
-            return Ok(vec![Peer::Any]);
+            return Ok(vec![PolicyPeer::Any]);
         }
 
         let mut peers = Vec::new();
@@ -131,7 +131,7 @@ impl Policy {
                 selects_namespaces || entry["podSelector"].is_object(),
                 "{entry} is an unknown kind of peer (expected ipBlock, namespaceSelector or podSelector)"
             );
-            peers.push(Peer::Group(Group::Pods(PodSelector {
+            peers.push(PolicyPeer::Group(Group::Pods(PodSelector {
                 namespace: if selects_namespaces { None } else { self.selected_pods.namespace.clone() },
                 namespace_labels: parse_selector(&entry["namespaceSelector"])?,
                 pod_labels: parse_selector(&entry["podSelector"])?,
@@ -140,11 +140,11 @@ impl Policy {
 
         if !blocks.is_empty() {
             let blocks = ranges::merge(blocks);
-            peers.push(Peer::Ranges(blocks.clone()));
+            peers.push(PolicyPeer::Ranges(blocks.clone()));
             if direction == Direction::Ingress {
                 // A node's packets to pods on other nodes come from its gateway address, the first address of its
                 // `podCIDR`. So if the blocks contain a node's address, also allow that node's gateway address.
-                peers.push(Peer::Group(Group::Gateways(blocks)));
+                peers.push(PolicyPeer::Group(Group::Gateways(blocks)));
             }
         }
         Ok(peers)

@@ -202,7 +202,7 @@ struct Worker<D> {
     session: u64,
     /// The sequence number of the last datagram that was sent.
     counter: u64,
-    peers: HashMap<SocketAddr, Peer>,
+    peers: HashMap<SocketAddr, PeerState>,
     /// The replay window of each sender, by its session id. Entries are never removed, so that no datagram can be
     /// replayed while this process runs.
     sessions: HashMap<u64, Session>,
@@ -216,7 +216,7 @@ struct Worker<D> {
 
 /// What this process knows about the agent process at another address.
 #[derive(Default)]
-struct Peer {
+struct PeerState {
     /// The peer's session id, or [`UNKNOWN_SESSION`].
     session: u64,
     /// The format version of datagrams to this peer. Until the peer's handshake arrives, the field is 0, and datagrams

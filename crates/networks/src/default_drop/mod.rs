@@ -3,5 +3,5 @@
 
 mod ports;
 
-pub use ports::{DefaultDropChain, default_drop_chains, describe, ufw_advice_for};
+pub use ports::{ChainPorts, default_drop_chains, describe, ufw_advice_for};
 pub(crate) use ports::{UNKNOWN_PORT, format_ports, forwarded_ports, ports_left_to_ufw, ufw_commands};

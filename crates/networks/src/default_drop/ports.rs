@@ -5,7 +5,7 @@
 //! The setting `acceptPublishedPorts` chooses between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use agent_protocol::Request;
 use agent_protocol::status::Status;
@@ -26,9 +26,10 @@ const MAX_PORTS_IN_MESSAGE: usize = 20;
 /// reported the port.
 pub(crate) const UNKNOWN_PORT: u16 = 0;
 
-/// Another program's firewall chain whose policy or catch-all rule drops forwarded packets.
+/// The published ports that are open and closed in another program's firewall chain. The chain's policy or catch-all
+/// rule drops forwarded packets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct DefaultDropChain {
+pub struct ChainPorts {
     /// The names of the chain and its table, for messages.
     pub chain: String,
     /// Whether ufw manages this chain: the chain is iptables' `FORWARD`, and ufw is active.
@@ -55,7 +56,7 @@ pub struct DefaultDropChain {
 ///
 /// # Errors
 /// If the rules or the host's settings cannot be read.
-pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
+pub fn default_drop_chains() -> Result<Vec<ChainPorts>, Error> {
     let mut firewall = HostFirewall::new(linux::is_own_address);
     let chains_per_family = firewall.default_drop_chains()?;
     if chains_per_family.is_empty() {
@@ -67,10 +68,10 @@ pub fn default_drop_chains() -> Result<Vec<DefaultDropChain>, Error> {
     let mut chains = Vec::new();
     // `chains_per_family` lists a chain once for each IP family. Merge the entries that have the same name.
     for family_chains in chains_per_family.chunk_by(|one, next| one.name == next.name) {
-        let mut chain = DefaultDropChain {
+        let mut chain = ChainPorts {
             chain: family_chains[0].name.clone(),
             has_ufw: family_chains[0].has_ufw,
-            ..DefaultDropChain::default()
+            ..ChainPorts::default()
         };
         for port in &ports {
             let address = port.target.ip();
@@ -131,7 +132,7 @@ fn ingress_container_ports() -> BTreeMap<(u8, u16), u16> {
 }
 
 /// Returns the published ports that ufw blocks unless a `ufw route allow` rule opens them.
-pub(crate) fn ports_left_to_ufw(chains: &[DefaultDropChain]) -> Vec<Redirection> {
+pub(crate) fn ports_left_to_ufw(chains: &[ChainPorts]) -> Vec<Redirection> {
     chains.iter().filter(|chain| chain.has_ufw).flat_map(|chain| chain.closed.clone()).collect()
 }
 
@@ -148,8 +149,8 @@ pub fn ufw_advice_for(attachments: &[Attachment]) -> Result<String, Error> {
 }
 
 /// Formats each chain's open and closed published ports, followed by the ufw commands that open the closed ports.
-pub fn describe(chains: &[DefaultDropChain]) -> String {
-    let text: String = chains.iter().map(DefaultDropChain::describe).collect();
+pub fn describe(chains: &[ChainPorts]) -> String {
+    let text: String = chains.iter().map(ChainPorts::describe).collect();
     text + &ufw_advice(&ports_left_to_ufw(chains))
 }
 
@@ -188,7 +189,7 @@ pub(crate) fn ufw_commands(ports: &[Redirection]) -> String {
     text
 }
 
-impl DefaultDropChain {
+impl ChainPorts {
     /// Whether the packets of any published port pass through this chain.
     pub fn has_ports(&self) -> bool {
         !self.open.is_empty() || !self.closed.is_empty()
@@ -238,7 +239,7 @@ mod tests {
     #[test]
     fn the_advice_to_close_ports_leaves_out_the_ports_of_pods() {
         let port = |port| Redirection { protocol: Protocol::Tcp, port, host: None, target: ([10, 0, 0, 2], 80).into() };
-        let mut chain = DefaultDropChain { open: vec![port(80), port(81)], ..DefaultDropChain::default() };
+        let mut chain = ChainPorts { open: vec![port(80), port(81)], ..ChainPorts::default() };
         assert!(!chain.describe().contains("acceptPublishedPorts"));
 
         chain.closable.push(port(80));

@@ -35,7 +35,7 @@ use self::findings::network_problem;
 use crate::cluster::{agent, definitions};
 use crate::create::remote_overlays;
 use crate::daemon_socket::Listener;
-use crate::default_drop::{DefaultDropChain, default_drop_chains};
+use crate::default_drop::{ChainPorts, default_drop_chains};
 use crate::engines::multi_engine;
 use crate::properties::driver;
 use crate::repair::host;
@@ -80,7 +80,7 @@ pub struct Report {
     pub probes: Probes,
     /// The firewall chains that drop by default, and that packets to published ports must pass.
     #[serde(rename = "droppingChains", skip_serializing_if = "Vec::is_empty")]
-    pub default_drop_chains: Vec<DefaultDropChain>,
+    pub default_drop_chains: Vec<ChainPorts>,
     /// The deleted containers and networks that still have firewall rules. Such stale rules do not count as a problem,
     /// because a runtime may be about to delete them.
     #[serde(rename = "staleRules", skip_serializing_if = "Option::is_none")]
@@ -282,7 +282,7 @@ impl Report {
                           to admit only some clients, add a `ufw route deny` rule after your `ufw route allow` rules";
             self.findings.add(Problem::warning(msg, advice));
         }
-        self.default_drop_chains.retain(DefaultDropChain::has_ports);
+        self.default_drop_chains.retain(ChainPorts::has_ports);
         self.stale_rules = host::find_stale_rules()?;
         Ok(())
     }

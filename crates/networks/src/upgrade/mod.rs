@@ -26,7 +26,7 @@ use netfilter::{Redirection, is_settings_upgrade_pending};
 use system::file::{self, Access, Durability};
 use system::{programs, text};
 
-use crate::default_drop::{self, DefaultDropChain, default_drop_chains, format_ports, ports_left_to_ufw, ufw_commands};
+use crate::default_drop::{self, ChainPorts, default_drop_chains, format_ports, ports_left_to_ufw, ufw_commands};
 use crate::ingress::has_ingress;
 use crate::properties::forwarding_device;
 use crate::repair::repair;
@@ -41,7 +41,7 @@ const VERSIONS_BEFORE_0_4: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 /// kept to tell the user afterwards which published ports the upgrade has opened or closed.
 #[derive(Debug, Default)]
 pub struct FirewallUpgrade {
-    chains_before: Vec<DefaultDropChain>,
+    chains_before: Vec<ChainPorts>,
     decision: Decision,
 }
 
@@ -96,10 +96,10 @@ impl FirewallUpgrade {
 
     /// Returns the upgrade's firewall report: the decision about ufw, and the published ports that were opened or
     /// closed. `chains` is the firewall's state after the containers were upgraded.
-    pub fn describe(&self, chains: &[DefaultDropChain]) -> String {
+    pub fn describe(&self, chains: &[ChainPorts]) -> String {
         let mut text = String::new();
         let mut chains = chains.to_vec();
-        chains.retain(DefaultDropChain::has_ports);
+        chains.retain(ChainPorts::has_ports);
         match &self.decision {
             Decision::NotNeeded => {}
             Decision::UfwInactive => {
