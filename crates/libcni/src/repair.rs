@@ -13,7 +13,7 @@ use system::lock::lock_endpoint;
 
 use crate::cache::Attachment;
 use crate::configuration::{NetworkConfig, Plugin};
-use crate::endpoint::{LinkState, Locator, NetnsState, is_path_of_process};
+use crate::endpoint::{Endpoint, LinkState, Locator, NetnsState, is_path_of_process};
 use crate::plugin_chain::{PluginChain, network_of};
 use crate::plugin_kind::PluginKind;
 use crate::published_ports::{Certainty, accept_published_ports_of, record_applied_value};
@@ -75,12 +75,12 @@ pub fn repair(
     let mut network = network_of(runtime, attachment)?;
     // Prefer cnm's plugins in `CNI_PATH` if the network needs them.
     let runtime = &runtime.for_network(&network);
-    let mut report = RepairReport { not_checked: prepare_check(runtime, &mut network)?, ..RepairReport::default() };
+    let mut not_checked = prepare_check(runtime, &mut network)?;
     // `cnm repair --watch` (`HostOnly`) can race with DEL, and restore rules that DEL has just removed. cnm's main
     // plugins, like `bridge`, remove such rules at the end of DEL. Other projects' main plugins do not, so skip their
     // containers.
     if mode == RepairMode::HostOnly && is_main_plugin_foreign(runtime, &network) {
-        report.not_checked = Some("the network's main plugin is not cnm's".into());
+        not_checked = Some("the network's main plugin is not cnm's".into());
     }
     // Leave an interface alone if the container has renamed it. If it is part of a veth pair that cnm has created,
     // check only the host's side. Otherwise skip the container.
@@ -88,98 +88,151 @@ pub fn repair(
     let is_host_only = is_renamed || mode == RepairMode::HostOnly;
     let is_cnm_veth = endpoint.link_state == LinkState::Marked && matches!(endpoint.link, Some((Netns::Host, _)));
     if is_renamed && !is_cnm_veth {
-        report.not_checked = Some("it has renamed its interface".into());
+        not_checked = Some("it has renamed its interface".into());
     }
-    if report.not_checked.is_some() {
-        return Ok(report);
+    if not_checked.is_some() {
+        return Ok(RepairReport { not_checked, ..RepairReport::default() });
     }
 
-    // `acceptPublishedPorts` makes the plugin `firewall` add accept rules for published ports to firewalls like ufw.
-    // `network` has the value from the time of ADD. Take the value from the current configuration file instead:
-    // the key applies to the whole network, so repairing with the old value would undo the administrator's change.
-    let accept_ports_at_add = accept_published_ports_of(&network);
-    let certainty = runtime.refresh_accept_published_ports(&mut network);
-    if certainty == Certainty::Current && mode != RepairMode::DryRun {
-        // Save the value, so that it stays in force if the network's file becomes unreadable.
-        record_applied_value(&network, accept_ports_at_add.as_ref());
-    }
+    let certainty = use_current_accept_setting(runtime, &mut network, mode);
     put_firewall_before_portmap(&mut network);
 
     let located = attachment.with_netns(&endpoint.netns);
     let chain = PluginChain::new(runtime, &network, &located)?;
-    let result = chain.saved_result();
-    // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
-    // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin like
-    // `none`, there is no interface to find (`NotNeeded`).
-    let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
-    let mut lock = None;
-    let mut has_firewall_failed = false;
-    for plugin in &network.plugins {
-        // Do not restore published ports after the repair of `firewall` has failed: its outdated accept rules could
-        // expose a port that should be closed.
-        if has_firewall_failed && plugin.kind() == PluginKind::Portmap && may_drop_by_default() {
-            report.errors.push(Error::config("published ports are not restored until the error above is corrected"));
-            continue;
-        }
-        // Skip `bandwidth` for a renamed interface: it would look for the veth pair by the old name.
-        if is_renamed && plugin.kind() == PluginKind::Bandwidth {
-            continue;
-        }
+    let is_unchanged = || {
+        locator.locate(attachment).link_state == endpoint.link_state
+            && runtime.cache.read_again(attachment) == attachment_before
+    };
+    let repair = ChainRepair { runtime, chain, attachment, endpoint: &endpoint, mode, is_host_only, certainty };
+    repair.run(&network.plugins, is_unchanged)
+}
 
-        let mut request = chain.request(plugin, result.as_ref());
-        let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
-        // Skip these plugins:
-        // - cnm's plugins, if another project's plugin has connected the container.
-        // - Another project's plugin that would call a third-party IPAM plugin. A repair must not cause such a call.
-        // - All plugins, if `netns` is empty. The namespace path saved at ADD may then belong to another container.
-        let is_skipped =
-            if is_cnm_plugin { endpoint.link_state == LinkState::Foreign } else { has_foreign_ipam(plugin) };
-        if is_skipped || endpoint.netns.is_empty() {
-            report.not_checked = Some(reason_for_foreign(attachment).into());
-            continue;
+/// Replaces the network's `acceptPublishedPorts` by the value in the network's current configuration file.
+///
+/// This key makes the plugin `firewall` add accept rules for published ports to firewalls like ufw. `network` was saved
+/// when the container was connected. The key applies to the whole network, so a repair with the saved value would undo
+/// a change that the administrator has made since then.
+fn use_current_accept_setting(runtime: &Runtime, network: &mut NetworkConfig, mode: RepairMode) -> Certainty {
+    let value_at_add = accept_published_ports_of(network);
+    let certainty = runtime.refresh_accept_published_ports(network);
+    if certainty == Certainty::Current && mode != RepairMode::DryRun {
+        // Save the current value, so that it stays in force if the network's file becomes unreadable.
+        record_applied_value(network, value_at_add.as_ref());
+    }
+    certainty
+}
+
+/// The CHECK and REPAIR calls of all plugins for one attachment.
+struct ChainRepair<'a> {
+    runtime: &'a Runtime,
+    chain: PluginChain<'a>,
+    attachment: &'a Attachment,
+    endpoint: &'a Endpoint,
+    mode: RepairMode,
+    /// Whether the plugins must leave the container's network namespace alone.
+    is_host_only: bool,
+    /// Whether the configuration has the network's current `acceptPublishedPorts`.
+    certainty: Certainty,
+}
+
+impl ChainRepair<'_> {
+    /// Checks and repairs the `plugins` in order. `is_unchanged` returns false if a concurrent DEL or ADD has changed
+    /// the attachment.
+    fn run(&self, plugins: &[Plugin], is_unchanged: impl Fn() -> bool) -> Result<RepairReport, Error> {
+        let Self { runtime, chain, attachment, endpoint, mode, .. } = self;
+        let result = chain.saved_result();
+        // Repair only if the namespace certainly belongs to this container. PIDs are reused, so a path like
+        // `/proc/PID/ns/net` is trusted only if the container's interface was found in that namespace. With a plugin
+        // like `none`, there is no interface to find (`NotNeeded`).
+        let is_netns_uncertain = endpoint.link_state == LinkState::NotNeeded && is_path_of_process(&endpoint.netns);
+
+        let mut report = RepairReport::default();
+        let mut lock = None;
+        let mut has_firewall_failed = false;
+        for plugin in plugins {
+            // Do not restore published ports after the repair of `firewall` has failed: its outdated accept rules could
+            // expose a port that should be closed.
+            if has_firewall_failed && plugin.kind() == PluginKind::Portmap && may_drop_by_default() {
+                report
+                    .errors
+                    .push(Error::config("published ports are not restored until the error above is corrected"));
+                continue;
+            }
+            // Skip `bandwidth` for a renamed interface: it would look for the veth pair by the old name.
+            if plugin.kind() == PluginKind::Bandwidth && endpoint.is_renamed(&attachment.ifname) {
+                continue;
+            }
+            let is_cnm_plugin = runtime.is_own_plugin(&plugin.name);
+            if !self.may_call(plugin, is_cnm_plugin) {
+                report.not_checked = Some(reason_for_foreign(attachment).into());
+                continue;
+            }
+
+            let mut request = chain.request(plugin, result.as_ref());
+            if is_cnm_plugin {
+                // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
+                // container's namespace.
+                request[OWN_IPAM_ONLY] = true.into();
+                request[HOST_ONLY] = self.is_host_only.into();
+            } else if self.is_host_only {
+                continue;
+            }
+
+            let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
+            if difference.is_some() && self.may_be_intended(plugin, &request) {
+                continue;
+            }
+            if *mode == RepairMode::DryRun {
+                report.differences.extend(difference);
+            } else if is_netns_uncertain {
+                report.errors.extend(difference);
+            } else if !is_cnm_plugin {
+                report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));
+            } else if difference.is_some() || *mode == RepairMode::Everything {
+                if lock.is_none() {
+                    // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores.
+                    // DEL may also have run before the lock was taken, so check again that the attachment is unchanged.
+                    lock = Some(lock_endpoint(&attachment.owner())?);
+                    if !is_unchanged() {
+                        return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
+                    }
+                }
+                match repair_plugin(chain, plugin, &request, difference) {
+                    Ok(difference) => report.differences.extend(difference),
+                    Err(error) => {
+                        has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
+                        report.errors.push(error);
+                    }
+                }
+            }
+        }
+        Ok(report)
+    }
+
+    /// Whether a repair may call this plugin at all.
+    fn may_call(&self, plugin: &Plugin, is_cnm_plugin: bool) -> bool {
+        // The path is empty if the namespace path that was saved at ADD may belong to another container by now.
+        if self.endpoint.netns.is_empty() {
+            return false;
         }
         if is_cnm_plugin {
-            // `OWN_IPAM_ONLY` makes the plugin skip a third-party IPAM plugin, and `HOST_ONLY` makes it skip the
-            // container's namespace.
-            request[OWN_IPAM_ONLY] = true.into();
-            request[HOST_ONLY] = is_host_only.into();
-        } else if is_host_only {
-            continue;
-        }
-
-        let difference = chain.send(Command::Check.as_str(), plugin, &request).err();
-        // If the network's file is missing or invalid, cnm cannot tell whether the administrator has turned
-        // `acceptPublishedPorts` off since ADD. So skip the repair if CHECK succeeds with the setting turned off.
-        let may_setting_be_outdated = plugin.kind() == PluginKind::Firewall && certainty == Certainty::MayBeOutdated;
-        if difference.is_some() && may_setting_be_outdated && is_intact_with_closed_ports(&chain, plugin, &request) {
-            continue;
-        }
-        if mode == RepairMode::DryRun {
-            report.differences.extend(difference);
-        } else if is_netns_uncertain {
-            report.errors.extend(difference);
-        } else if !is_cnm_plugin {
-            report.errors.extend(difference.map(|difference| cannot_repair(plugin, difference)));
-        } else if difference.is_some() || mode == RepairMode::Everything {
-            if lock.is_none() {
-                // Lock the endpoint, so that a concurrent DEL waits, and then removes what this repair restores. DEL
-                // may also have run before the lock was taken, so check again that the attachment is unchanged.
-                lock = Some(lock_endpoint(&attachment.owner())?);
-                let has_same_link_state = locator.locate(attachment).link_state == endpoint.link_state;
-                if !has_same_link_state || runtime.cache.read_again(attachment) != attachment_before {
-                    return Ok(RepairReport { is_disconnected: true, ..RepairReport::default() });
-                }
-            }
-            match repair_plugin(&chain, plugin, &request, difference) {
-                Ok(difference) => report.differences.extend(difference),
-                Err(error) => {
-                    has_firewall_failed |= plugin.kind() == PluginKind::Firewall;
-                    report.errors.push(error);
-                }
-            }
+            // If another project's plugin has connected the container, its DEL would not remove what cnm restores.
+            self.endpoint.link_state != LinkState::Foreign
+        } else {
+            // Another project's plugin would pass CHECK on to its third-party IPAM plugin, which a repair must not call.
+            !has_foreign_ipam(plugin)
         }
     }
-    Ok(report)
+
+    /// Whether a failed CHECK may only mean that the administrator has closed the published ports on purpose.
+    ///
+    /// If the network's file is missing or invalid, cnm cannot read the current `acceptPublishedPorts`. If CHECK of
+    /// `firewall` succeeds with that key turned off, a repair could open ports that are meant to be closed.
+    fn may_be_intended(&self, plugin: &Plugin, request: &Value) -> bool {
+        plugin.kind() == PluginKind::Firewall
+            && self.certainty == Certainty::MayBeOutdated
+            && is_intact_with_closed_ports(&self.chain, plugin, request)
+    }
 }
 
 /// Whether another firewall, like ufw, drops forwarded packets by default. Also true if its rules cannot be read.
