@@ -8,12 +8,14 @@ use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use dns::{Directory, NetworkFile};
+use system::log;
 
 use crate::network::NetworkIndex;
 
@@ -109,8 +111,16 @@ impl Networks {
             return Some(Rc::clone(&watched.network));
         }
 
+        let was_loaded = by_name.contains_key(name);
         let mut watched = by_name.remove(name).unwrap_or_else(|| WatchedNetwork::new(name));
-        watched.refresh_local(&self.directory, name)?;
+        if let Err(error) = watched.refresh_local(&self.directory, name) {
+            // A missing file is normal: it is deleted with the network's last container. Log another error only when it
+            // begins, because it repeats at every query.
+            if was_loaded && error.kind() != io::ErrorKind::NotFound {
+                log::warn(format!("cannot read the container DNS names of network {name}: {error}"));
+            }
+            return None;
+        }
         watched.refresh_hosts(&self.directory.hosts_of(name));
         let pause = (start.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
         watched.fresh_until = Some(Instant::now() + pause);
@@ -136,23 +146,23 @@ impl WatchedNetwork {
         Self { network, local, hosts_version: None, hosts: HashMap::new(), fresh_until: None }
     }
 
-    /// Reads the file of the network if it has changed. Returns `None` if it does not exist.
-    fn refresh_local(&mut self, directory: &Directory, name: &str) -> Option<()> {
+    /// Reads the file of the network if it has changed. Fails with `NotFound` if the file does not exist.
+    fn refresh_local(&mut self, directory: &Directory, name: &str) -> io::Result<()> {
         // A network's file is named `NAME`, or `NAME%int` if the network is internal.
         let [regular_path, internal_path] = directory.network_paths(name);
         let regular_version = FileVersion::of(&regular_path);
         let internal = regular_version.is_none();
         let path = if internal { internal_path } else { regular_path };
-        let version = regular_version.or_else(|| FileVersion::of(&path))?;
+        let version = regular_version.or_else(|| FileVersion::of(&path)).ok_or(io::ErrorKind::NotFound)?;
 
         // Two writes in quick succession can get the same modification time. So reread a very new file whenever a
         // plugin has reported a change (`fresh_until` is `None`).
         let may_have_changed = version.is_recent && self.fresh_until.is_none();
         if self.local.version == Some(version) && self.network.internal == internal && !may_have_changed {
-            return Some(());
+            return Ok(());
         }
 
-        let text = fs::read_to_string(path).ok()?;
+        let text = fs::read_to_string(path)?;
         let (first_line, lines) = text.split_once('\n').unwrap_or((&text, ""));
         let settings = NetworkFile::parse(first_line);
         // cnm 0.1.0 and earlier did not save the network's DNS domain. Infer a missing domain from the containers'
@@ -166,7 +176,7 @@ impl WatchedNetwork {
         network.domain = domain.filter(|domain| !domain.is_empty());
         network.replace_containers(&self.local.lines, lines);
         self.local = IndexedFile { version: Some(version), lines: lines.to_owned() };
-        Some(())
+        Ok(())
     }
 
     /// Reloads the changed files that list remote containers. The agent replaces these files by rename(2), which

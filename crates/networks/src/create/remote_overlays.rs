@@ -20,11 +20,21 @@ use crate::store;
 pub fn list(runtime: &Runtime, local: &[NetworkConfig]) -> Vec<NetworkConfig> {
     let overlays = definitions::list_remote();
     let remote_only = overlays.iter().filter(|network| local.iter().all(|other| other.name != network.name));
-    let to_config = |network: &OverlayDefinition| {
-        let conflist = definitions::to_new_network(network).conflist().ok()?;
-        conflist.to_network(&runtime.config_dir).ok()
-    };
-    remote_only.filter_map(to_config).collect()
+    let mut networks = Vec::new();
+    for overlay in remote_only {
+        match to_network(runtime, overlay) {
+            Ok(network) => networks.push(network),
+            Err(error) => {
+                runtime.warn(format!("this host cannot use the other hosts' overlay {}: {error}", overlay.name))
+            }
+        }
+    }
+    networks
+}
+
+/// Generates the configuration that this host would write for another host's overlay.
+fn to_network(runtime: &Runtime, overlay: &OverlayDefinition) -> Result<NetworkConfig, Error> {
+    definitions::to_new_network(overlay).conflist()?.to_network(&runtime.config_dir)
 }
 
 /// Finds an overlay that exists only on other hosts, by name or id. Returns `None` if a local network matches.

@@ -20,17 +20,22 @@ pub(crate) struct ChangedLease {
 }
 
 /// Compares the saved result with the lease. `None` if they agree, or if the network does not use DHCP.
-pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<ChangedLease> {
-    let network = network_of(runtime, attachment).ok()?;
-    let ipam = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp))?;
-    let lease = dhcp::read_changed_lease(ipam.daemon_socket(), attachment.owner())?;
-    let ifname = &attachment.ifname;
+pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Result<Option<ChangedLease>, Error> {
+    // If the network is unknown or invalid, the repair that follows reports that.
+    let Ok(network) = network_of(runtime, attachment) else { return Ok(None) };
+    let dhcp_conf = network.main_plugin().ipam().filter(|ipam| ipam.kind() == Some(PluginKind::Dhcp));
+    let Some(dhcp_conf) = dhcp_conf else { return Ok(None) };
+    let Some(lease) = dhcp::read_changed_lease(dhcp_conf.daemon_socket(), attachment.owner()) else { return Ok(None) };
+    let Some(saved_json) = &attachment.result else { return Ok(None) };
 
-    let version = network.known_version().ok()?;
-    let saved_result = parse_result(attachment.result.as_ref()?, version).ok()?;
-    let saved_ip = addresses_of(&saved_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4())?;
+    let ifname = &attachment.ifname;
+    let version = network.known_version()?;
+    let saved_result = parse_result(saved_json, version)?;
+    let saved_ip = addresses_of(&saved_result, ifname).into_iter().find(|ip| ip.address.addr().is_ipv4());
+    let (Some(saved_ip), Some(leased_ip)) = (saved_ip, lease.ips.first()) else { return Ok(None) };
+
     // A lease covers only IPv4, so keep the saved IPv6 addresses and routes.
-    let leased_ip = Ip { interface: saved_ip.interface, ..lease.ips.first()?.clone() };
+    let leased_ip = Ip { interface: saved_ip.interface, ..leased_ip.clone() };
     let ips = saved_result.ips.iter().map(|ip| if *ip == saved_ip { &leased_ip } else { ip }).cloned().collect();
     let ipv6_routes = saved_result.routes.iter().filter(|route| route.dst.addr().is_ipv6()).cloned();
     let current_result =
@@ -38,9 +43,9 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
 
     // Compare the results as JSON in the network's CNI version. Older versions cannot store route metrics, so a metric
     // must not count as a change there.
-    let current_json = current_result.print(version).ok()?;
-    if current_json == saved_result.print(version).ok()? {
-        return None;
+    let current_json = current_result.print(version)?;
+    if current_json == saved_result.print(version)? {
+        return Ok(None);
     }
     let msg = if saved_ip.address == leased_ip.address {
         format!("the DHCP server has changed the routes of {ifname}")
@@ -50,6 +55,8 @@ pub(crate) fn find_change(runtime: &Runtime, attachment: &Attachment) -> Option<
             saved_ip.address, leased_ip.address
         )
     };
-    let attachment = Attachment { result: Some(serde_json::from_str(&current_json).ok()?), ..attachment.clone() };
-    Some(ChangedLease { attachment, difference: Error::new(DIFFERENCE, msg) })
+    let result = serde_json::from_str(&current_json)
+        .map_err(|error| Error::internal(format!("cannot save the new DHCP lease: {error}")))?;
+    let attachment = Attachment { result: Some(result), ..attachment.clone() };
+    Ok(Some(ChangedLease { attachment, difference: Error::new(DIFFERENCE, msg) }))
 }

@@ -206,7 +206,7 @@ fn repair_attachment(
 
     // Prefer the current DHCP lease to the saved result. Otherwise, REPAIR would restore an address that the DHCP
     // server has withdrawn.
-    let (attachment, lease_change) = match dhcp_lease::find_change(runtime, &attachment) {
+    let (attachment, lease_change) = match dhcp_lease::find_change(runtime, &attachment)? {
         Some(changed) => (changed.attachment, Some(changed.difference)),
         None => (attachment, None),
     };

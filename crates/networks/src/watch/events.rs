@@ -95,9 +95,12 @@ impl EventSummary {
             Event::Host(HostChange::LinkDeleted(link)) => return Some(self.add_link(*link)),
             // A link also goes down while it is being deleted, so ignore the event if the link no longer exists.
             Event::Host(HostChange::LinkDegraded(index)) => {
-                let mut host = Linux::open(None).ok()?;
-                let Ok(Some(link)) = host.link(Netns::Host, &LinkName::Index(index)) else { return None };
-                return Some(self.add_link(link));
+                match Linux::open(None).and_then(|mut host| host.link(Netns::Host, &LinkName::Index(index))) {
+                    Ok(Some(link)) => return Some(self.add_link(link)),
+                    Ok(None) => return None,
+                    // Without the link, the affected containers are unknown.
+                    Err(error) => (CheckScope::All, format!("a link changed that cannot be read ({error})")),
+                }
             }
             Event::Host(HostChange::LinkImproved) => {
                 self.has_link_improved = true;

@@ -7,11 +7,12 @@ use std::iter::once;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use linux::Sandbox;
 use problem::Problem;
-use serde_json::Value;
+use serde::Deserialize;
 use system::process::{self, Call};
-use system::programs;
+use system::{log, programs};
 
 use super::ping::{NO_PADDING, ping_all};
 
@@ -64,7 +65,13 @@ impl Forwarding {
             return;
         };
         if self.traced_at.is_none_or(|time| time.elapsed() >= TRACE_INTERVAL) {
-            self.problem = trace(pod, destination).and_then(|report| blame_firewall(&report["cause"]));
+            self.problem = match trace(pod, destination) {
+                Ok(report) => report.cause.and_then(blame_firewall),
+                Err(error) => {
+                    log::warn(format!("cannot find out why the pings of pod {} get no reply: {error:#}", pod.address));
+                    None
+                }
+            };
             self.traced_at = Some(Instant::now());
         }
     }
@@ -77,20 +84,36 @@ fn gets_reply(pod: &PodAddress, destination: IpAddr) -> bool {
     matches!(replies, Ok(Ok(replied)) if !replied.is_empty())
 }
 
-/// Returns the JSON report of `cnm trace`. `None` if the pod has ended, or the kernel cannot trace.
-fn trace(pod: &PodAddress, destination: IpAddr) -> Option<Value> {
-    let program = programs::find("cnm", "cnm").ok()?;
+/// The part of the output of `cnm trace --json` that this check needs.
+#[derive(Deserialize)]
+struct TraceReport {
+    /// Why the test packet was dropped. `None` if it has arrived, the pod has ended, or the kernel cannot trace.
+    cause: Option<DropCause>,
+}
+
+/// Why `cnm trace` has lost its test packet.
+#[derive(Deserialize)]
+struct DropCause {
+    text: String,
+    #[serde(rename = "forwardHook")]
+    is_in_forward_hook: bool,
+    #[serde(rename = "networkPolicy")]
+    is_network_policy: bool,
+}
+
+/// Runs `cnm trace` to follow a test packet from the pod to `destination`.
+fn trace(pod: &PodAddress, destination: IpAddr) -> anyhow::Result<TraceReport> {
+    let program = programs::find("cnm", "cnm")?;
     let arguments = ["trace", "--json", &pod.netns, &destination.to_string()];
-    let output = process::run(&Call { arguments: &arguments, ..Call::new(&program) }).ok()?;
-    serde_json::from_slice(&output.stdout).ok()
+    let output = process::run(&Call { arguments: &arguments, ..Call::new(&program) })?;
+    serde_json::from_slice(&output.stdout).context("`cnm trace` has printed no report")
 }
 
 /// Returns a problem if a forward chain of this node has dropped the packet for a reason other than a NetworkPolicy.
-/// `cause` is from the output of `cnm trace --json`.
-fn blame_firewall(cause: &Value) -> Option<Problem> {
-    if cause["forwardHook"] != true || cause["networkPolicy"] == true {
+fn blame_firewall(cause: DropCause) -> Option<Problem> {
+    if !cause.is_in_forward_hook || cause.is_network_policy {
         return None;
     }
-    let msg = format!("a forward chain of this node drops the packets of pods: {}", cause["text"].as_str()?);
+    let msg = format!("a forward chain of this node drops the packets of pods: {}", cause.text);
     Some(Problem::critical(msg, "let that chain accept packets from and to the --cluster-cidr"))
 }

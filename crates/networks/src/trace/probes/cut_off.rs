@@ -17,7 +17,7 @@ use libcni::plugin_kind::PluginKind;
 use model::Family;
 use packet_trace::{Cause, CauseKind, DroppingRule};
 
-use crate::default_drop::default_drop_chains;
+use crate::default_drop::{ChainPorts, default_drop_chains};
 use crate::properties::{forwarding_device, has_pod_routes};
 
 /// A network whose containers cannot open a connection to the outside.
@@ -123,14 +123,14 @@ fn is_default_drop(cause: &Cause) -> Result<bool, Error> {
 
 /// Returns a warning if another firewall drops forwarded packets by a policy or catch-all rule, and cnm does not exempt
 /// the network. Used when no test packet can be sent for the network.
-pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Option<Error> {
+pub(super) fn warn_of_default_drop(network: &NetworkConfig) -> Result<Option<Error>, Error> {
     if network.ip_subnets().iter().all(|subnet| has_accept_rules(network, Family::of(subnet.addr()))) {
-        return None;
+        return Ok(None);
     }
-    let chain = default_drop_chains().ok()?.into_iter().next()?.chain;
+    let Some(ChainPorts { chain, .. }) = default_drop_chains()?.into_iter().next() else { return Ok(None) };
     let msg = format!("{chain} drops by default, and the network adds no accept rules to that chain");
     let advice = format!("unless your own rules accept the network's packets, {}", firewall_plugin_advice(network));
-    Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice))
+    Ok(Some(Error::new(Code::LimitedConnectivity, msg).with_details(advice)))
 }
 
 /// Whether cnm adds accept rules for a network to other programs' chains.

@@ -44,7 +44,11 @@ impl Prober<'_> {
         if self.results.outbound.len() == probed_before && forwarding_device(network).is_some() {
             let reason = if clients.is_empty() { "it has no running container" } else { "the host has no uplink" };
             self.results.not_probed.push(format!("network {name}: {reason}"));
-            self.results.warnings.extend(cut_off::warn_of_default_drop(network).map(|error| (name.clone(), error)));
+            match cut_off::warn_of_default_drop(network) {
+                Ok(Some(warning)) => self.results.warnings.push((name.clone(), warning)),
+                Ok(None) => {}
+                Err(error) => self.results.not_probed.push(format!("the firewall rules for network {name}: {error}")),
+            }
         }
         Ok(())
     }
