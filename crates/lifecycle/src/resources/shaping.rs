@@ -130,11 +130,14 @@ fn limiting_qdisc(limit: RateLimit, limited: &LimitedTraffic, address: PacketAdd
 fn find_host_veth(kernel: &mut dyn Kernel, shaping: &Shaping) -> Result<Link, Error> {
     let ifname = &shaping.owner.ifname;
     if shaping.ports.is_empty() {
-        return Err(Error::config("no interfaces provided")
-            .with_details("prevResult.interfaces has no host interface; use `bandwidth` only after bridge or ptp"));
+        return Err(Error::config("no interfaces provided").with_details(
+            "prevResult.interfaces has no host interface; put `bandwidth` after a plugin that creates a veth \
+                 pair, such as bridge, ptp or vxlan-overlay",
+        ));
     }
     let sandbox_end = kernel.link(Netns::Sandbox, &LinkName::Name(ifname.clone()))?;
-    let advice = "the `bandwidth` plugin needs a veth pair with one end on the host: use it only after bridge or ptp";
+    let advice = "the `bandwidth` plugin needs a veth pair with one end on the host: put it after a plugin that \
+                  creates such a pair, like bridge, ptp or vxlan-overlay";
     let sandbox_end =
         sandbox_end.filter(|sandbox_end| sandbox_end.parent != 0 && sandbox_end.kind == LinkKind::Veth).ok_or_else(
             || Error::config(format!("container interface {ifname} has no veth peer")).with_details(advice),

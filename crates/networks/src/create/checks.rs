@@ -132,7 +132,7 @@ pub fn complete_subnets(
     let has_v4_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv4());
     let has_v6_subnet = subnets.iter().any(|new| new.subnet.addr().is_ipv6());
     // The defaults for `--ipv4` and `--ipv6`:
-    // - IPv4 is off if the user gave an IPv6 subnet without `--ipv6`, and on otherwise.
+    // - IPv4 is off if the user gave only IPv6 subnets and no `--ipv6`, and on otherwise.
     // - IPv6 is on if the user gave an IPv6 subnet.
     let wants_v4 = families.v4.unwrap_or(families.v6 == Some(true) || !has_v6_subnet);
     let wants_v6 = families.v6.unwrap_or(has_v6_subnet);

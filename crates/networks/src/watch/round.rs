@@ -273,7 +273,10 @@ impl Round<'_> {
     fn log_repairs(&self, repaired: &[RepairedAttachment]) {
         let Some(first_repair) = repaired.first() else { return };
         let networks: BTreeSet<&str> = repaired.iter().map(|attachment| attachment.network.as_str()).collect();
-        let names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
+        let mut names = system::message::short_list(&networks, MAX_NAMES_IN_LOG);
+        if networks.len() > MAX_NAMES_IN_LOG {
+            names += " networks";
+        }
 
         let cause = self.summary.describe_causes().map(|causes| format!(" {causes}")).unwrap_or_default();
         let count = repaired.len();
