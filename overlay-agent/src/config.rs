@@ -1,4 +1,8 @@
-//! Reads and checks the configuration file, `/etc/overlay-agent.toml`.
+//! Reads and validates the agent's configuration file, `/etc/overlay-agent.toml`.
+//!
+//! The main settings are `key`, the secret that all hosts of the cluster share, and `seeds`, the hosts that the agent
+//! contacts first. A *join token* (`cnm1,…`) packs both into one string for `cnm cluster join`. The token does not
+//! belong in the file, so the parser recognises a pasted token and says what to write instead.
 
 use std::fmt;
 use std::io;
@@ -33,16 +37,18 @@ const SETTINGS: [(&str, &str); 7] = [
 const MISPLACED_TOKEN: &str = "a join token (cnm1,…) does not belong in this file: write only its last field as \
     `key = \"…\"` and its addresses as `seeds`, or delete the file and run `cnm cluster join TOKEN`";
 
-/// The checked configuration.
+/// The agent's validated configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Addresses or names of some hosts, from which this host learns all others. This host may be one of them.
+    /// The addresses or names of the hosts that the agent contacts first, to learn the cluster's other hosts. The list
+    /// may include this host.
     pub seeds: Vec<String>,
     /// One message for each malformed seed. The agent only logs these messages, but `overlay-agent --check` fails.
     pub(crate) seed_errors: Vec<String>,
-    /// The keys in base64, as the file has them. Join tokens contain them in this form.
+    /// The cluster's keys in base64, as written in the configuration file. The token for `cnm cluster join` contains
+    /// the keys in this form.
     pub(crate) encoded_keys: Vec<String>,
-    /// The keys that encrypt the datagrams.
+    /// The keys that encrypt the gossip between the agents.
     pub(crate) keys: Keys,
     /// WireGuard's preshared keys, derived from `keys`. With `insecure = true`, there are no keys, and networks cannot
     /// be encrypted.
@@ -51,14 +57,15 @@ pub struct Config {
     pub insecure: bool,
     /// The address of this host that the other agents use. By default, the source address of packets to the first seed.
     pub address: Option<IpAddr>,
-    /// UDP port, the same on all hosts.
+    /// The UDP port on which the agents exchange gossip. It must be the same on all hosts.
     pub port: u16,
     /// Name of this host in messages and in `cnm overlay`.
     pub name: String,
-    /// Where Prometheus can read metrics.
+    /// The loopback address and port on which the agent serves Prometheus metrics. `None` disables the metrics.
     pub metrics: Option<SocketAddr>,
 }
 
+/// The settings as written in the file, before they are validated and defaults are filled in.
 #[derive(Deserialize)]
 struct ConfigFile {
     seeds: Option<StringOrList>,
@@ -160,7 +167,8 @@ impl Config {
                 Err(reason) => {
                     let seed = hide_keys(&seed);
                     seed_errors.push(format!("seed {seed:?} {reason}"));
-                    // Keep the malformed seed, so that `cnm overlay` reports that it cannot be resolved.
+                    // Keep the malformed seed in the list, so that `cnm overlay` shows it as a seed that cannot be
+                    // resolved.
                     seeds.push(seed);
                 }
             }
@@ -235,7 +243,8 @@ fn check_setting_name(name: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the address or name of a seed, without a prefix length, brackets, or the agents' `port`.
+/// Extracts the IP address or host name from an entry of `seeds`. For example, `192.0.2.1/24` and `192.0.2.1:4794` both
+/// become `192.0.2.1`, and `[2001:db8::1]` loses its brackets. If the entry has a port, it must equal `port`.
 fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     if seed.parse::<IpNet>().is_ok() {
         return Ok(seed.split('/').next().unwrap_or(seed));
@@ -258,7 +267,8 @@ fn parse_seed(seed: &str, port: u16) -> Result<&str, String> {
     }
 }
 
-/// Decodes the keys in the file. There are none with `insecure = true`.
+/// Decodes the base64 values of the setting `key`. The configuration must have either `key` or `insecure = true`, but
+/// not both.
 fn decode_keys(encoded: &[String], insecure: bool) -> anyhow::Result<Vec<[u8; KEY_SIZE]>> {
     match (encoded.is_empty(), insecure) {
         (true, false) => bail!(

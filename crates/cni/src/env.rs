@@ -17,14 +17,16 @@ pub(crate) struct Environment {
     pub(crate) ifname: String,
     pub(crate) args: String,
     pub(crate) path: String,
+    /// Whether `CNI_NETNS_OVERRIDE` allows `CNI_NETNS` to be the plugin's own network namespace.
     pub(crate) netns_override: bool,
 }
 
-/// Reads the environment of a call. `command` is the value of `CNI_COMMAND` and not empty.
+/// Reads and validates the `CNI_*` variables of a plugin call. `command` is the value of `CNI_COMMAND`, and must not be
+/// empty. `variable` looks up the other variables.
 ///
 /// # Errors
-/// `Code::InvalidEnvironment` for the first invalid variable. If none is invalid, `Code::InvalidEnvironment` with a
-/// list of all that are missing.
+/// `Code::InvalidEnvironment` if a required variable is invalid or missing. The error names the first invalid variable
+/// or, if none is invalid, all missing variables.
 pub(crate) fn read(command: &str, variable: Lookup<'_>) -> Result<Environment, Error> {
     let text = |name: &str| variable(name).unwrap_or_default();
     let command = Command::from_text(command).ok_or_else(|| command.to_owned());

@@ -5,14 +5,14 @@
 //!
 //! [`Json`] is a document. [`Node`] is a value in it together with its path.
 //!
-//! This module differs from Go in these cases:
+//! This module differs from Go's decoder in a few rare cases:
 //!
-//! | rare case | here | Go |
+//! | input | this module | Go |
 //! |---|---|---|
-//! | nested lists and objects | at most 128 levels | 10,000 |
-//! | half a surrogate pair | error | U+FFFD |
-//! | number outside the range of a double, in an unknown key | error | ignored |
-//! | the same key twice, both with objects | the last one | merged |
+//! | deeply nested arrays and objects | at most 128 levels | at most 10,000 levels |
+//! | an unpaired UTF-16 surrogate, such as `\ud800` | error | replaced with U+FFFD |
+//! | a number outside the range of `f64`, under an unknown key | error | ignored |
+//! | the same key twice, both times with an object | the last object counts | the objects are merged |
 
 mod node;
 mod parse;
@@ -56,7 +56,7 @@ impl Json {
         }
     }
 
-    /// Removes `key` from this object, in any letter case. Does nothing if this is not an object.
+    /// Removes `key` from this object. Keys are compared case-insensitively. Does nothing if this is not an object.
     pub fn remove(&mut self, key: &str) {
         if let Self::Object(members) = self {
             members.retain(|(name, _)| !same_key(name, key));

@@ -4,8 +4,10 @@
 use cni::Error;
 use model::{Kernel, SharedResource};
 
-/// Removes the routing rules and `unreachable` routes from `resources`, the objects that CHECK expects, if the
-/// network's firewall rules show that 0.1.0-alpha or 0.1.0-beta has created the network.
+/// Keeps CHECK from expecting objects that 0.1.0-alpha and 0.1.0-beta may not have created.
+///
+/// `resources` lists the objects that CHECK expects. If the network's firewall rules are still from one of those
+/// releases, this function removes the routing rules and `unreachable` routes from the list.
 pub(crate) fn omit_later_resources(
     kernel: &mut dyn Kernel,
     network: &str,

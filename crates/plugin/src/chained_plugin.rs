@@ -1,5 +1,8 @@
-//! Turns a [`Chained`] implementation, such as `portmap`, into a complete CNI plugin. The implementation only describes
-//! kernel objects; the crate `lifecycle` creates, checks and deletes them.
+//! Turns an implementation of the trait [`Chained`], such as `portmap`, into a complete CNI plugin. The implementation
+//! only describes kernel objects; the crate `lifecycle` creates, checks and deletes them.
+//!
+//! The *sandbox* is the container's network namespace. Besides the CNI commands, the plugin handles REPAIR, with which
+//! `cnm repair` restores missing objects.
 
 use std::marker::PhantomData;
 
@@ -10,8 +13,8 @@ use model::{Chained, Isolation};
 
 use crate::{call, repaired};
 
-/// The CNI plugin for a [`Chained`]. For each CNI command it opens the sandbox, reads `prevResult` and calls
-/// `lifecycle`.
+/// Runs the chained plugin `C`, such as `portmap`, as a CNI plugin. It opens the container's network namespace and
+/// reads `prevResult` if the command needs them, and then lets the crate `lifecycle` do the work.
 pub struct ChainedPlugin<C>(PhantomData<fn() -> C>);
 
 impl<C: Chained> ChainedPlugin<C> {
@@ -86,9 +89,9 @@ impl<C: Chained> Plugin for ChainedPlugin<C> {
         let sandbox = call::open_sandbox(request, Isolation::Private, C::TYPE)?;
         let (mut linux, plugin) = open::<C>(request, sandbox)?;
         let owner = call::owner(request);
-        // This repair can race with the container's deletion. If this plugin's DEL has already run, nothing would
-        // delete the objects that the repair restores. So record the objects first: the main plugin, such as `bridge`,
-        // gets its DEL last, and deletes them.
+        // The container may be deleted during this repair. If this plugin's DEL has already run, nothing would delete
+        // the objects that the repair restores. So first list these objects in a file. The DEL of the main plugin, such
+        // as `bridge`, runs last, and deletes whatever the file lists.
         repaired::record(&owner, &plugin.cleanups(&owner))?;
         repair_chained(&plugin, &mut linux, &owner, previous, call::scope(request))
     }

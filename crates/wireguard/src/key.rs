@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// Length of a WireGuard public, private or preshared key, in bytes.
 pub const KEY_SIZE: usize = 32;
 
-/// The public key of a host's device. As JSON, it is the string that `wg show` prints.
+/// The public key of a WireGuard device. It is serialized as the base64 string that `wg show` prints.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; KEY_SIZE]);
 

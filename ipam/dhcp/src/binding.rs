@@ -18,7 +18,8 @@ const DEFAULT_DURATION: i64 = 3600;
 /// The shortest time between two renewals, in seconds, whatever the server says.
 const MIN_RENEWAL: i64 = 2;
 
-/// An address with its options ("binding" in RFC 2131).
+/// A leased IPv4 address, together with the DHCP options that the server has sent with it. RFC 2131 calls this a
+/// binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Binding {
     pub(crate) address: Ipv4Addr,
@@ -26,7 +27,8 @@ pub(crate) struct Binding {
 }
 
 impl Binding {
-    /// Reconstructs a binding from an interface's address and gateway, for a lease whose file was lost.
+    /// Reconstructs a binding from an interface's address and gateway. The DHCP daemon saves each lease in a file, and
+    /// needs this function if that file was lost.
     pub(crate) fn assumed(net: Ipv4Net, gateway: Option<Ipv4Addr>) -> Self {
         let mut options = Options::from([(SUBNET_MASK, net.netmask().octets().to_vec())]);
         if let Some(gateway) = gateway {
@@ -92,8 +94,8 @@ impl Binding {
 
     /// Converts the binding to the result of ADD. `priority` is the metric of the routes.
     pub(crate) fn result(&self, priority: u32) -> AddResult {
-        // Some servers list several domains. Keep only the valid domain names, because runtimes copy them into
-        // resolv.conf.
+        // Some servers put several domains into the domain name option. Keep only the valid names, because runtimes
+        // copy them into resolv.conf.
         let domains = String::from_utf8_lossy(self.value(DOMAIN_NAME));
         let domains = domains.split([' ', '\0']).map(|domain| domain.trim_end_matches('.'));
         let search: Vec<String> = domains.filter(|domain| is_domain_name(domain)).map(str::to_owned).collect();
@@ -119,6 +121,7 @@ impl Binding {
             return classless;
         }
 
+        // Each static route in option 33 is a pair of IPv4 addresses: the destination and the router.
         let pairs = self.value(STATIC_ROUTES).chunks_exact(8).map(|pair| addresses(pair).collect::<Vec<_>>());
         let mut routes: Vec<Route> =
             pairs.filter_map(|pair| Some(Route::new(classful_network(pair[0])?, Some(pair[1].into())))).collect();
@@ -166,7 +169,8 @@ fn usable_routes(routes: Vec<Route>, subnet: IpNet) -> Vec<Route> {
     usable
 }
 
-/// Returns the class A, B or C network of a destination in option 33 (static routes), or `None` for other addresses.
+/// Returns the class A, B or C network that contains `address`, or `None` if the address is in class D or E. Static
+/// routes (DHCP option 33) have no prefix length, so the class of the destination determines it.
 fn classful_network(address: Ipv4Addr) -> Option<IpNet> {
     let length = match address.octets()[0] {
         0..=127 => 8,

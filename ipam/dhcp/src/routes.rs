@@ -1,4 +1,9 @@
-//! Computes the routes of an interface whose lease has changed. A *binding* is a leased address with its DHCP options.
+//! Computes the new routes of a container's interface after its DHCP lease has changed, for example to another address
+//! or gateway.
+//!
+//! The interface has two kinds of routes. The routes from the old lease's DHCP options are replaced with the new
+//! lease's routes. All other routes, such as those from other plugins, are adapted to the new address and gateway. A
+//! *binding* is a leased address with its DHCP options.
 
 use model::{DefaultRoute, Route};
 
@@ -7,7 +12,7 @@ use crate::binding::Binding;
 /// The id of the main routing table (`RT_TABLE_MAIN`).
 pub(crate) const TABLE_MAIN: u32 = 254;
 
-/// An interface's change from one DHCP lease to another, with the data to compute its new routes.
+/// The input for computing an interface's new routes when it changes from the DHCP lease `from` to the lease `to`.
 pub(crate) struct Transition<'a> {
     pub(crate) from: &'a Binding,
     pub(crate) to: &'a Binding,
@@ -15,7 +20,7 @@ pub(crate) struct Transition<'a> {
     pub(crate) routes: &'a [Route],
     /// The index of the interface.
     pub(crate) link: u32,
-    /// The route metric from the key `priority`.
+    /// The configured metric for the lease's routes (`ipam.priority`), or 0 if none is configured.
     pub(crate) priority: u32,
     /// The IPv4 default routes of the container's other interfaces.
     pub(crate) other_defaults: &'a [DefaultRoute],
@@ -40,7 +45,8 @@ pub(crate) fn is_same_route(first: &Route, second: &Route) -> bool {
 }
 
 impl Transition<'_> {
-    /// Returns the routes of the new binding. They keep two properties of the old routes:
+    /// Returns the routes that the DHCP options of the new lease ask for. They inherit two properties from the old
+    /// routes:
     ///
     /// - The routing tables, which the plugins `sbr` or `vrf` may have chosen.
     /// - The metrics, which decide which of the container's networks is preferred.
@@ -69,8 +75,8 @@ impl Transition<'_> {
         routes
     }
 
-    /// Returns a metric with which the default route takes no traffic from the container's other networks. Among routes
-    /// with equal metrics, the kernel uses the newest. `previous` is the default route that is replaced.
+    /// Chooses the metric for the lease's default route, so that the route does not take traffic away from the
+    /// container's other networks. `previous` is the interface's default route before the change, if it had one.
     fn default_metric(&self, previous: Option<&Route>) -> u32 {
         let is_new = previous.is_none();
         let metric = previous.map_or(self.priority, |route| route.priority);
@@ -83,10 +89,11 @@ impl Transition<'_> {
                 .max()
                 .unwrap_or_default();
         }
-        // Choose a metric that takes no traffic from other interfaces. With equal metrics, the newest route wins.
-        // - A new default route must avoid the metrics of all other default routes.
-        // - A replacement must avoid only the metrics of interfaces that were connected later (higher index). The
-        //   replaced route already won against the earlier interfaces.
+        // Among routes with equal metrics, the kernel uses the newest, which would be this route. So raise the metric
+        // until there is no tie with the default route of another interface.
+        //
+        // One tie is allowed. If this route replaces a previous one, it may tie with an interface that was connected
+        // earlier (lower index), because the previous route already took precedence over that interface's route.
         let is_taken = |metric| {
             self.other_defaults
                 .iter()
@@ -95,8 +102,8 @@ impl Transition<'_> {
         (metric..=u32::MAX).find(|metric| !is_taken(*metric)).unwrap_or(metric)
     }
 
-    /// Returns the routes that are not from the lease, adapted to the new subnet, gateway and address. The kernel,
-    /// other plugins or the container have added them.
+    /// Returns the interface's routes that did not come from the old lease, but from the kernel, another plugin or the
+    /// container. Where such a route refers to the old subnet, gateway or address, the result has the new one.
     pub(crate) fn other_routes(&self) -> Vec<Route> {
         let mut routes: Vec<Route> =
             self.routes.iter().filter(|route| !belongs_to(route, self.from)).cloned().collect();

@@ -1,6 +1,7 @@
 //! Finds the address of this host by which the other hosts reach it.
 //!
-//! A seed is a host in the configuration that the agent contacts first, to learn the other hosts.
+//! Unless the configuration sets `address`, the agent takes the source address that the kernel would use to reach a
+//! *seed*. Seeds are the hosts in the configuration that the agent contacts first, to learn the other hosts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -17,14 +18,16 @@ const MAX_UPLINK_ATTEMPTS: usize = 32;
 /// The port of the discard service. Any port would do for a route lookup.
 const DISCARD_PORT: u16 = 9;
 
-/// Finds the address of this host: the configured `address`, or else the source address of the route to the first seed.
+/// Finds the address by which the other hosts reach this host. It is the configured `address`, or else the source
+/// address that the kernel would use to reach the hosts in `config.seeds`.
 ///
 /// # Errors
 /// If the host does not have the address yet. At boot, an agent often starts before the network, a VPN or a DHCP client
 /// is ready.
 pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
     if let Some(address) = config.address {
-        // Binding tests whether the address is usable. It also fails while an IPv6 address is still tentative.
+        // Bind a socket to test whether the address is usable. That fails if the host lacks the address, or if IPv6
+        // duplicate address detection has not finished yet.
         UdpSocket::bind((address, 0))
             .await
             .with_context(|| format!("this host does not have the address {address}"))?;
@@ -39,10 +42,10 @@ pub(crate) async fn find(config: &Config) -> anyhow::Result<IpAddr> {
         .context("this host has no route to the seeds: add one, or write `address = \"…\"` to the configuration")
 }
 
-/// Returns the new address of this host if it differs from `current`, for example because a VPN has come up or DHCP has
-/// assigned another address.
+/// Returns this host's new address if it is not `current` any more, for example because a VPN has come up or DHCP has
+/// assigned another address. `seeds` holds the resolved IP addresses of `config.seeds`.
 pub(crate) fn find_changed(config: &Config, current: IpAddr, seeds: &[SocketAddr]) -> Option<IpAddr> {
-    // `seeds` has the resolved addresses of `config.seeds`. Until a name is resolved, the route to use is unknown.
+    // Until at least one seed's name is resolved, there is no destination for the route lookup.
     let is_resolving = seeds.is_empty() && !config.seeds.is_empty();
     if config.address.is_some() || is_resolving {
         return None;
@@ -59,8 +62,9 @@ pub(crate) fn is_assigned(address: IpAddr) -> bool {
     std::net::UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns the source address of the route to the first routable seed. Falls back to the default route of the seeds'
-/// address family.
+/// Returns the source address that the kernel would use to reach the first usable address in `seeds`. A seed is skipped
+/// if there is no route to it, or if the source would be a loopback address. If no seed is usable, returns the source
+/// address of the default route in the seeds' address family.
 fn source_address(seeds: &[SocketAddr]) -> Option<IpAddr> {
     let via_default_route = DOCUMENTATION_ADDRESSES
         .into_iter()

@@ -1,4 +1,7 @@
-//! The sockets for pings and port tests, as traits that the simulation can replace.
+//! The sockets with which the agent probes its paths to other hosts. A *probe* is a ping, or a UDP packet that tests
+//! whether a host's VXLAN port is reachable.
+//!
+//! The probes use the sockets through traits, so that tests can substitute a simulated network.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,7 +15,7 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
 sockopt_impl!(
-    /// Whether packets of an IPv4 socket may be fragmented, see ip(7).
+    /// The socket option `IP_MTU_DISCOVER`, which controls whether IPv4 packets may be fragmented; see ip(7).
     IpMtuDiscover,
     SetOnly,
     libc::IPPROTO_IP,
@@ -20,7 +23,7 @@ sockopt_impl!(
     libc::c_int
 );
 sockopt_impl!(
-    /// Whether packets of an IPv6 socket may be fragmented, see ipv6(7).
+    /// The socket option `IPV6_MTU_DISCOVER`, which controls whether IPv6 packets may be fragmented; see ipv6(7).
     Ipv6MtuDiscover,
     SetOnly,
     libc::IPPROTO_IPV6,
@@ -28,7 +31,7 @@ sockopt_impl!(
     libc::c_int
 );
 
-/// An address of another host.
+/// The target of a ping: another host's address, either in the underlay or inside an overlay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Destination {
     pub(crate) address: IpAddr,
@@ -53,6 +56,7 @@ pub(crate) trait ProbeSockets: Send + Sync {
     fn open_raw_udp(&self, family: Domain, filter: &[SockFilter]) -> io::Result<Box<dyn ProbeSocket>>;
 }
 
+/// An open ICMP or UDP socket that sends or receives probes.
 #[async_trait]
 pub(crate) trait ProbeSocket: Send + Sync {
     /// Connects the socket to a peer, and discards the packets that have arrived so far. Fails if there is no route.
@@ -63,7 +67,8 @@ pub(crate) trait ProbeSocket: Send + Sync {
     /// Makes the kernel and routers drop oversized packets instead of fragmenting them. `host` only selects the IP
     /// family.
     fn forbid_fragments(&self, host: IpAddr) -> io::Result<()>;
-    /// Returns the MTU of the route to the peer, if the peer has an IPv4 address.
+    /// Returns the MTU of the route to the address that the socket is connected to. `None` unless the socket is
+    /// connected to an IPv4 address.
     fn route_mtu(&self) -> Option<u16>;
 }
 
@@ -106,6 +111,7 @@ fn register(socket: Socket) -> io::Result<Box<dyn ProbeSocket>> {
 impl ProbeSocket for UdpSocket {
     async fn connect(&self, to: SocketAddr) -> io::Result<()> {
         Self::connect(self, to).await?;
+        // Discard the packets that were queued before the socket was connected.
         while self.try_recv(&mut []).is_ok() {}
         Ok(())
     }
@@ -119,7 +125,8 @@ impl ProbeSocket for UdpSocket {
     }
 
     fn forbid_fragments(&self, host: IpAddr) -> io::Result<()> {
-        // `IP_PMTUDISC_PROBE` also ignores the path MTU that the kernel has learnt from a router: it may be outdated.
+        // `IP_PMTUDISC_PROBE` sets the "don't fragment" bit. Unlike `IP_PMTUDISC_DO`, it ignores the path MTU that the
+        // kernel has learnt from routers, which may be outdated.
         if host.is_ipv4() {
             return Ok(setsockopt(self, IpMtuDiscover, &libc::IP_PMTUDISC_PROBE)?);
         }

@@ -1,9 +1,13 @@
-//! Detects replayed datagrams of another agent process, and reassembles its messages from their parts.
+//! Detects replayed gossip datagrams, and reassembles messages that were split into several datagrams (*parts*).
+//!
+//! The agent keeps one [`Session`] for each remote agent process. The sender gives every datagram a sequence number.
+//! The *replay window* records which of the latest 128 numbers have arrived, so that no datagram is accepted twice.
 
 use super::datagram::Header;
 use super::statistics::Rejection;
 
-/// The replay window and the partly received message of one other agent process.
+/// What this agent remembers about the datagrams from one remote agent process: which sequence numbers have arrived,
+/// and the parts of an incomplete message.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// The highest sequence number (`Header::counter`) that has arrived.
@@ -14,6 +18,7 @@ pub(super) struct Session {
     message: Option<PartialMessage>,
 }
 
+/// A message that was split into several datagrams, some of which have not arrived yet.
 #[derive(Debug)]
 struct PartialMessage {
     /// The sequence number of the datagram with the first part. The other parts have consecutive numbers.
@@ -22,7 +27,8 @@ struct PartialMessage {
 }
 
 impl Session {
-    /// Accepts each datagram once. A datagram is refused if it is 128 or more numbers older than the newest one.
+    /// Records that the datagram with the sequence number `counter` has arrived. Fails if that number has arrived
+    /// before. Also fails if the number is 128 or more below the highest one, because older numbers are not remembered.
     pub(super) fn accept(&mut self, counter: u64) -> Result<(), Rejection> {
         if counter > self.highest {
             let shift = u32::try_from(counter - self.highest).unwrap_or(u32::MAX);
@@ -40,10 +46,10 @@ impl Session {
         Ok(())
     }
 
-    /// Adds a part of a message, and returns the message if it is complete.
+    /// Stores one datagram's `payload` as a part of its message. Returns the whole message once all parts have arrived.
     ///
-    /// Only the parts of the newest message are kept. If a datagram was lost, the message is dropped, and the sender's
-    /// gossip library (chitchat) sends the message's content again later.
+    /// Only one message is reassembled at a time: a part of a newer message discards the incomplete one. That is safe,
+    /// because the gossip library (chitchat) on the sending host repeats lost updates later.
     pub(super) fn add(&mut self, header: &Header, payload: Vec<u8>) -> Result<Option<Vec<u8>>, Rejection> {
         let first = header.counter.checked_sub(u64::from(header.part)).ok_or(Rejection::Malformed)?;
         if header.part >= header.parts {

@@ -1,4 +1,7 @@
-//! The WireGuard device of this host.
+//! Creates, configures and repairs this host's WireGuard device, which carries the VXLAN packets of encrypted overlays.
+//!
+//! The device has an IPv6 address for use inside the tunnels, and the other hosts are its peers. As in WireGuard, an
+//! *endpoint* is the underlay address and UDP port at which a host receives the encrypted packets.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -21,11 +24,13 @@ const MIN_MTU: u32 = 1280;
 /// The metric of the route that the kernel adds for the subnet of an IPv6 address (`IP6_RT_PRIO_ADDRCONF`).
 const PREFIX_METRIC: u32 = 256;
 
-/// The WireGuard device, with the address and the endpoint that it must have.
+/// A handle for configuring this host's WireGuard device.
 pub(super) struct Device {
     linux: Linux,
     wireguard: WireGuard,
+    /// This host's address inside the tunnels.
     address: IpNet,
+    /// The underlay address and UDP port at which other hosts reach the device.
     endpoint: SocketAddr,
 }
 
@@ -44,8 +49,11 @@ impl Device {
         self.endpoint
     }
 
-    /// Restores the device with its key, port, routing rules, MTU, address and route, which other programs may have
-    /// deleted. Returns the public key and the peers. A device that was deleted gets a new key.
+    /// Restores whatever other programs have deleted or changed: the device itself, and its key, port, routing rules,
+    /// MTU, address and route. If the device has no key, for example because it had to be recreated, a new key is
+    /// generated.
+    ///
+    /// Returns the device's public key and its current peers.
     pub(super) fn restore(&mut self) -> Result<(PublicKey, BTreeMap<PublicKey, Peer>), KernelError> {
         create_if_missing(&mut self.linux)?;
         let mut settings = self.wireguard.read(NAME)?;
@@ -108,7 +116,7 @@ impl Device {
         Ok(link.map(|Link { mtu, .. }| mtu.saturating_sub(OVERHEAD).max(MIN_MTU)))
     }
 
-    /// Enables IPv6 on the device, if the host has disabled it for new devices.
+    /// Enables IPv6 on the device. IPv6 is off at first if the host sets `net.ipv6.conf.default.disable_ipv6`.
     fn enable_ipv6(&mut self) -> Result<(), KernelError> {
         let key = format!("net/ipv6/conf/{NAME}/disable_ipv6");
         match self.linux.sysctl(Netns::Host, &key)?.as_deref() {
@@ -143,6 +151,7 @@ impl Device {
         self.wireguard.change_peers(NAME, &changes)
     }
 
+    /// Sets the persistent keepalive interval of each given peer, in seconds. 0 switches the keepalive off.
     fn set_keepalive(&mut self, peers: impl IntoIterator<Item = (PublicKey, u16)>) -> Result<(), KernelError> {
         let changes = peers
             .into_iter()

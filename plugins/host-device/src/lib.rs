@@ -1,10 +1,9 @@
 //! The network driver `host-device`: gives an interface of the host to a container, for example a network card or one
 //! of its virtual functions (SR-IOV). DEL gives it back.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
-//! namespace.
+//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
+//! [`Driver::endpoint`] describes the container's interface. Once the IPAM plugin has assigned addresses,
+//! [`Driver::join`] describes the addresses and routes. The *sandbox* is the container's network namespace.
 
 #![forbid(unsafe_code)]
 
@@ -15,10 +14,10 @@ use device::Device;
 use model::interface::{Dad, assign_interface, link_resources};
 use model::{Context, Driver, Endpoint, Join, LinkKind, LinkSpec, Mac, Netns, Owner, Resource};
 
-/// A parsed `host-device` configuration: the host interface that is moved into the container.
+/// A parsed `host-device` configuration, which selects the host interface to move into the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostDevice {
-    /// The interface's name on the host. Only ADD looks it up; for other commands it is empty.
+    /// The interface's name on the host. Only ADD looks it up. It is empty for other commands, and with DPDK.
     name: String,
     /// A program in the container drives the card (DPDK), so the kernel has no interface for it.
     uses_dpdk: bool,
@@ -75,6 +74,7 @@ A card with a DPDK driver is not moved. With DPDKMode: true, a device not select
             // The addresses belong to `interfaces[0]`, the only interface in the result.
             assign_interface(&mut result, self.ipam.as_deref(), 0)?;
         }
+        // With DPDK, there is no interface to configure. Without an IPAM plugin, the interface is only brought up.
         let endpoint = match &self.ipam {
             _ if self.uses_dpdk => Vec::new(),
             Some(_) => link_resources(link, &result, Dad::Enabled),

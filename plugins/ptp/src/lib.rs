@@ -1,9 +1,9 @@
 //! The network driver `ptp`: a veth pair connects each container to the host, without a bridge. The host has a route to
 //! each container, and is the containers' gateway.
 //!
-//! This crate only describes kernel objects, which the crate `lifecycle` creates, checks and deletes. `endpoint`
-//! describes the container's interface, and `join` adds the addresses and routes from the IPAM plugin's result
-//! (`lease`). `owner` names the network, the container and the interface; the *sandbox* is the container's network
+//! This crate only describes kernel objects; the crate `lifecycle` creates, checks and deletes them. The method
+//! [`Driver::endpoint`] describes the veth pair. Once the IPAM plugin has returned its result (`lease`),
+//! [`Driver::join`] describes the addresses, routes and masquerading. The *sandbox* is the container's network
 //! namespace.
 
 #![forbid(unsafe_code)]
@@ -26,7 +26,7 @@ const SCOPE_LINK: u8 = 253;
 /// `RT_SCOPE_HOST`, which the reference plugin gives the host's routes to containers.
 const SCOPE_HOST: u8 = 254;
 
-/// A ptp network.
+/// The parsed configuration of a `ptp` network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ptp {
     mtu: Option<u32>,
@@ -37,8 +37,8 @@ pub struct Ptp {
     dns: Option<Dns>,
     /// The subnets in `unreachableSubnetsFile`, such as a Kubernetes cluster's pod subnets.
     ///
-    /// ADD gives each an `unreachable` route with a very high metric on the host. While the real route is missing,
-    /// packets to the subnet then cannot leak through the default route.
+    /// For each subnet, ADD creates an `unreachable` route with a very high metric on the host. If the real route to
+    /// the subnet is missing, this route keeps the packets from leaking through the default route.
     unreachable_subnets: Vec<IpNet>,
 }
 
@@ -98,6 +98,7 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
         if let Some(dns) = &self.dns {
             result.dns.clone_from(dns);
         }
+        // If the IPAM plugin names no gateway, use the first address of the subnet.
         for ip in &mut result.ips {
             ip.gateway = ip.gateway.or_else(|| first_address(ip.address));
         }
@@ -110,8 +111,8 @@ Keys: ipMasq, ipMasqBackend (nftables, iptables), mtu, unreachableSubnetsFile, i
 
         let mut endpoint = Vec::new();
         if has_family(&result.ips, Family::V6) {
-            // Disable duplicate address detection: the host needs its link-local address for neighbour discovery, so
-            // the detection would delay the first connections.
+            // Disable duplicate address detection on the host's end. The host needs that end's link-local address for
+            // neighbour discovery, and cannot use it while the detection runs. That would delay the first connections.
             let key = format!("net/ipv6/conf/{host_end}/accept_dad");
             endpoint.push(Resource::Sysctl(Sysctl::optional(Netns::Host, &key, "0")));
         }
@@ -152,6 +153,7 @@ fn sandbox_resources(link: &str, lease: &AddResult) -> Vec<Resource> {
     let mut resources = Vec::new();
     for mut resource in link_resources(link, lease, Dad::Disabled) {
         match &mut resource {
+            // Keep the kernel from adding an on-link route to the whole subnet.
             Resource::Address { address, .. } => address.noprefixroute = true,
             Resource::Route { route, .. } => route.onlink = route.gateway.is_some_and(|hop| needs_onlink(hop, lease)),
             _ => {}

@@ -20,9 +20,9 @@ const SCOPE_LINK: u8 = 253;
 /// What to do if a link already has an address that conflicts with a new address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnConflict {
-    /// Keep the old address, and return an error.
+    /// Keep the link's existing address, and fail instead of adding the new address.
     Fail,
-    /// Delete the old address (`forceAddress`).
+    /// Delete the link's existing address, and add the new address. The configuration key `forceAddress` selects this.
     Replace,
 }
 
@@ -32,8 +32,11 @@ pub(super) fn add(session: &mut Session<'_>, netns: Netns, link: &str, address: 
     Ok(())
 }
 
-/// Adds a network's address, such as its gateway, to a host link. Conflicts are searched for only if the address was
-/// missing, so every ADD after the first sends only one netlink request, which fails with EEXIST.
+/// Adds a network's address, such as its gateway address, to the host link `name`. Fails if the address conflicts with
+/// another address of the host; see [`resolve_conflicts`].
+///
+/// If the link already has the address, the kernel answers EEXIST and the search for conflicts is skipped. So after a
+/// network's first ADD, this function costs only one netlink request.
 pub(super) fn ensure(
     session: &mut Session<'_>,
     name: &str,
@@ -42,8 +45,8 @@ pub(super) fn ensure(
 ) -> Result<(), Error> {
     let index = session.index(Netns::Host, name)?;
     if session.has_created(name) {
-        // This call has created the link, so the address is certainly new. Check for conflicts before adding it,
-        // because a conflicting subnet route could cut the host off.
+        // This plugin call has just created the link, so the address is certainly new. Check for conflicts before
+        // adding the address, because the route to a conflicting subnet could cut the host off from another network.
         refuse_conflict(session.kernel, name, address.net)?;
     }
     let change = Change::AddAddress(LinkName::Index(index), address);
@@ -54,7 +57,7 @@ pub(super) fn ensure(
     }
     let outcome = resolve_conflicts(session, name, index, address, on_conflict);
     if outcome.is_err() {
-        // Ignore an error of the rollback, so that the conflict is reported.
+        // Delete the address that was just added. Ignore a failure to delete it, so that the caller sees the conflict.
         let _ = session.apply(Netns::Host, Change::DeleteAddress(LinkName::Index(index), address));
     }
     outcome
@@ -83,10 +86,11 @@ fn resolve_conflicts(
         apply_all(session.kernel, Netns::Host, &[delete], &[EADDRNOTAVAIL])?;
     }
     if on_conflict == OnConflict::Replace {
-        // Add the address again: with a subnet's primary address, the kernel also deletes the secondary addresses.
+        // Add the new address again, because the loop may have deleted it indirectly: when the primary address of a
+        // subnet is deleted, the kernel also deletes the link's other addresses in that subnet.
         apply_all(session.kernel, Netns::Host, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
     }
-    // Skip the remaining steps for a link that this call has created: `ensure` has already checked the address for
+    // Skip the remaining steps if this plugin call has created the link: `ensure` has already checked the address for
     // conflicts, and the link was created with a fixed MAC address.
     if session.has_created(name) {
         return Ok(());
@@ -101,8 +105,8 @@ fn resolve_conflicts(
     Ok(())
 }
 
-/// Whether two addresses conflict if they are on the same bridge or other shared link: both are IPv4, or their IPv6
-/// subnets overlap.
+/// Whether two addresses would conflict on a network's host link, such as its bridge. Any two IPv4 addresses conflict.
+/// Two IPv6 addresses conflict only if their subnets overlap.
 pub(crate) fn are_competing(one: IpNet, other: IpNet) -> bool {
     (one.addr().is_ipv4() && other.addr().is_ipv4()) || one.contains(&other.addr()) || other.contains(&one.addr())
 }
@@ -115,7 +119,8 @@ pub(crate) fn different_address(name: &str, wanted: IpNet, other: IpNet) -> Erro
         ))
 }
 
-/// Adds an address, and on the host the route to its subnet, if they are missing.
+/// Adds `address` to the link `name` if the address is missing. For a host link, also restores a missing route to the
+/// address's subnet.
 pub(super) fn repair(session: &mut Session<'_>, netns: Netns, name: &str, address: Address) -> Result<(), Error> {
     let index = session.index(netns, name)?;
     apply_all(session.kernel, netns, &[Change::AddAddress(LinkName::Index(index), address)], &[EEXIST])?;
@@ -127,6 +132,7 @@ pub(super) fn repair(session: &mut Session<'_>, netns: Netns, name: &str, addres
     session.flush()
 }
 
+/// Checks that the link `name` has `address`. For a host link, also checks the route to the address's subnet.
 pub(super) fn check(session: &mut Session<'_>, netns: Netns, name: &str, address: Address) -> Result<(), Error> {
     let object = || format!("address {} on {name} {netns}", address.net);
     let index = session.link(netns, name)?.ok_or_else(|| missing(object()))?.index;
@@ -148,7 +154,8 @@ fn check_prefix_route(session: &mut Session<'_>, name: &str, index: u32, net: Ip
     if is_single {
         return Ok(());
     }
-    // Try a route lookup first. A dump is slow, because the kernel visits the routes of every container's link.
+    // First ask the kernel how it would route one address of the subnet (`ip route get`). Listing the link's routes is
+    // only the fallback: it is slow, because the kernel also visits the routes of every container's link.
     let last_address = net.hosts().next_back().unwrap_or(net.addr());
     let route = session.kernel.route_to(Netns::Host, last_address).ok().flatten();
     let is_direct = route.is_some_and(|route| route.link == index && route.gateway.is_none() && !route.local);
@@ -163,11 +170,12 @@ fn is_link_local(net: IpNet) -> bool {
     matches!(net.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// Fails if `address` cannot be added to the link `name`: another link has the address, or its subnet would cut the
-/// host off from another network. The link need not exist yet.
+/// Fails if adding `address` to the host link `name` would cause a conflict. The link need not exist yet. There are two
+/// kinds of conflict:
 ///
-/// The kernel prefers the route with the longest prefix. So the new subnet may divert the host's traffic if it contains
-/// another link's address or default gateway. That is harmless only if the other link's subnet has a longer prefix.
+/// - Another link already has the address.
+/// - The route to the address's subnet would divert the host's traffic. For example, 192.168.1.254/24 on a bridge would
+///   cut the host off from its LAN if `eth0` has 192.168.1.5/24.
 pub(crate) fn refuse_conflict(kernel: &mut dyn Kernel, name: &str, address: IpNet) -> Result<(), Error> {
     if is_link_local(address) {
         return Ok(());
@@ -202,8 +210,10 @@ fn refuse_duplicate(kernel: &mut dyn Kernel, name: &str, link: &Link, address: I
         .with_details("give this network a subnet of its own, or remove the address from the other interface"))
 }
 
-/// Fails if the subnet of `address` would divert the traffic of an address or default gateway on another host link.
+/// Fails if the subnet of `address` contains an address or the default gateway of another host link, and would divert
+/// that link's traffic. There is no conflict if the other link's subnet has a longer prefix.
 fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpNet) -> Result<(), Error> {
+    // A /32 or /128 address has no subnet that could divert traffic.
     if address.prefix_len() == address.max_prefix_len() {
         return Ok(());
     }
@@ -217,8 +227,13 @@ fn refuse_overlap(kernel: &mut dyn Kernel, name: &str, link: &Link, address: IpN
     for route in kernel.default_routes(Netns::Host)?.iter().filter(|route| route.link != link.index) {
         let Some(gateway) = route.gateway.filter(|gateway| address.contains(gateway)) else { continue };
         let subnets = other_addresses.iter().filter(|(index, net)| *index == route.link && net.contains(&gateway));
-        // `longest` is the most specific subnet through which the host reaches the gateway. In many clouds, the gateway
-        // is in none of the host's subnets, and has a /32 or /128 route. The new subnet cannot override such a route.
+        // The default gateway is diverted in two cases:
+        // - The new address is the gateway's own address.
+        // - The new subnet is at least as specific as `longest`, the most specific subnet through which the host
+        //   reaches the gateway.
+        //
+        // In many clouds, no subnet of the host contains the gateway, so `longest` is `None`. The host then reaches the
+        // gateway by a /32 or /128 route, which the new subnet cannot override.
         let longest = subnets.map(|(_, net)| net).max_by_key(|net| net.prefix_len());
         if gateway == address.addr() || longest.is_some_and(may_be_diverted) {
             diverted.push((route.link, format!("the host's default gateway {gateway}")));

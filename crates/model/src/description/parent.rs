@@ -8,11 +8,11 @@ use crate::configuration::link_name;
 use crate::{Host, LinkKind, LinkSpec, Netns, Parent, SharedResource};
 
 impl Parent {
-    /// Returns the parent that the configuration names: by `master`, as in the reference plugins, or by `parent`, as in
-    /// Docker. `None` if it names none.
+    /// Reads the name of the parent interface from a network configuration. The key is `master`, as in the reference
+    /// plugins, or its synonym `parent`, as in Docker. Returns `None` if neither key is set.
     ///
     /// # Errors
-    /// When the keys name different interfaces, or no interface can have the name.
+    /// When the two keys name different interfaces, or a value is not a valid interface name.
     pub fn of_conf(conf: &Node<'_>, netns: Netns) -> Result<Option<Self>, Error> {
         let name = match (link_name(conf, "master")?, link_name(conf, "parent")?) {
             (Some(master), Some(parent)) if master != parent => {

@@ -1,7 +1,8 @@
 //! *Resources*: the kernel objects and settings that a plugin can ask for, such as an address, a route or a sysctl.
 //!
-//! A plugin returns lists of these values. The crate `lifecycle` creates them in ADD, and compares them with the kernel
-//! in CHECK. An *endpoint* is a container's interface in one network, and the *sandbox* is its network namespace.
+//! A plugin returns lists of resources. The crate `lifecycle` creates them in ADD, and compares them with the kernel in
+//! CHECK. A [`SharedResource`] belongs to a whole network, and a [`Resource`] to one *endpoint*: a container's
+//! interface in one network. The *sandbox* is the container's network namespace.
 
 use std::net::IpAddr;
 
@@ -22,7 +23,8 @@ pub enum SharedResource {
         /// The kind that the link must have (`IFLA_INFO_KIND`).
         kind: &'static str,
     },
-    /// The parent interface of the endpoints' links (macvlan, ipvlan). It usually exists before the first ADD.
+    /// The interface on top of which the containers' macvlan or ipvlan links are created. It usually exists before the
+    /// first ADD.
     Parent {
         /// The network namespace that contains the parent.
         netns: Netns,
@@ -47,7 +49,8 @@ pub enum SharedResource {
         link: String,
         /// The VLANs that the port must have.
         vlans: Vec<VlanRange>,
-        /// Keep the default VLAN of the bridge (`vlan_default_pvid`, usually 1), which the kernel has added.
+        /// Whether the port stays in the bridge's default VLAN (`vlan_default_pvid`, usually 1). The kernel adds every
+        /// new port to that VLAN.
         keep_default: bool,
     },
     /// An address of a link.
@@ -74,8 +77,9 @@ pub enum SharedResource {
     },
     /// A policy routing rule. It is deleted with the network's last endpoint.
     Rule(RoutingRule),
-    /// An `unreachable` route ([`Route::unreachable`]) that keeps a subnet's packets off the default route while no
-    /// better route exists. It is deleted with the network's last endpoint.
+    /// An `unreachable` route to a subnet, with a very high metric ([`Route::unreachable`]). If the real route to the
+    /// subnet is missing, this route keeps the packets from leaking through the default route. It is deleted with the
+    /// network's last endpoint.
     Unreachable(Route),
     /// Static FDB entries of a bridge port (`bridge fdb`).
     Fdb {
@@ -83,7 +87,8 @@ pub enum SharedResource {
         link: String,
         /// The FDB entries that the port must have.
         entries: Vec<FdbEntry>,
-        /// Whether to delete existing flood entries (all-zero MAC address) for hosts that `entries` does not list.
+        /// Whether to delete the port's flood entries that are not in `entries`. A flood entry has the all-zero MAC
+        /// address, and makes a VXLAN device send a copy of each broadcast to one remote host.
         floods_only_to_listed: bool,
     },
     /// Permanent neighbour entries of a link (`ip neigh`).
@@ -95,11 +100,11 @@ pub enum SharedResource {
     },
 }
 
-/// An object that belongs to one endpoint.
+/// A kernel object or setting that belongs to one container's interface (endpoint), such as an address or a route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Resource {
-    /// The isolated flag of a bridge port: it exchanges no frames with other isolated ports. Its other flags are not
-    /// changed.
+    /// A bridge port must have the flag `isolated`, so that it exchanges no frames with other isolated ports. The
+    /// port's other flags are not changed.
     IsolatedPort {
         /// Name of the port.
         link: String,
@@ -117,7 +122,8 @@ pub enum Resource {
         link: String,
         /// The VLANs that the port must have.
         vlans: Vec<VlanRange>,
-        /// Keep the default VLAN of the bridge (`vlan_default_pvid`, usually 1), which the kernel has added.
+        /// Whether the port stays in the bridge's default VLAN (`vlan_default_pvid`, usually 1). The kernel adds every
+        /// new port to that VLAN.
         keep_default: bool,
     },
     /// An address of a link.
@@ -136,13 +142,13 @@ pub enum Resource {
         /// Name of the link.
         link: String,
     },
-    /// The kernel announces the IPv4 addresses of a link in the sandbox when it comes up or gets another MAC
-    /// (`arp_notify`).
+    /// Enables the sysctl `arp_notify` for a link in the sandbox. The kernel then sends gratuitous ARP for the link's
+    /// IPv4 addresses when the link comes up or its MAC address changes.
     ArpNotify {
         /// Name of the link.
         link: String,
     },
-    /// IPv6 is enabled on a link in the sandbox and on its lo (`disable_ipv6` is 0).
+    /// Enables IPv6 on a link in the sandbox and on the sandbox's `lo`, by setting the sysctl `disable_ipv6` to 0.
     Ipv6 {
         /// Name of the link.
         link: String,
@@ -156,10 +162,10 @@ pub enum Resource {
         /// The route. Its link index is filled in later, from the name in `link`.
         route: Route,
     },
-    /// A route of the sandbox that refuses packets to a subnet.
+    /// An `unreachable` route in the sandbox, which rejects the container's packets to a subnet.
     ///
     /// The route has no link, so it outlives the container's interface. DEL finds the route by its metric, which is a
-    /// hash of the attachment ([`Owner::route_metric`](crate::Owner::route_metric)).
+    /// hash of the container id and the interface name ([`Owner::route_metric`](crate::Owner::route_metric)).
     Unreachable(Route),
     /// A sysctl below `/proc/sys/net`.
     Sysctl(Sysctl),
@@ -167,21 +173,24 @@ pub enum Resource {
     BridgeEntries(BridgeEntries),
     /// Firewall rules, described by their goal (intent), such as "masquerade this subnet".
     Firewall(Intent),
-    /// Settings of the link in the sandbox, and sysctls. DEL restores the previous settings of the link.
+    /// What the plugin `tuning` changes: sysctls of the sandbox, and settings of the container's interface, such as its
+    /// MAC address. DEL restores the interface's previous settings.
     Tuning(Tuning),
     /// Bandwidth limits for the traffic between the sandbox and the host.
     Shaping(Shaping),
     /// Source-based routing for a link in the sandbox.
     SourceRouting(SourceRouting),
-    /// NAT rules in the sandbox that accept the connections which other hosts forward for an overlay's routing mesh.
+    /// NAT rules in the sandbox for an overlay's routing mesh, which publishes a port on every host. The hosts forward
+    /// the port's connections to a stand-in address, and these rules redirect them to the container's own address.
     IngressTarget(IngressTarget),
-    /// A link in the sandbox belongs to a VRF.
+    /// A link in the sandbox must belong to a VRF.
     VrfPort(VrfPort),
-    /// The container's names in the host's DNS server.
+    /// The container's DNS names, which cnm's DNS server on the host (`cnm-resolver`) resolves.
     Dns(DnsEntry),
-    /// The sandbox has no link except lo. Only CHECK uses this.
+    /// The sandbox must have no link except `lo`. CHECK tests this condition; ADD ignores it.
     OnlyLoopbackLink,
-    /// The link lo of the sandbox has only loopback addresses. ADD fails otherwise, as in the reference plugin.
+    /// The sandbox's `lo` must have only loopback addresses. Otherwise ADD fails, as in the reference plugin
+    /// `loopback`.
     OnlyLoopbackAddresses,
 }
 
@@ -193,12 +202,13 @@ impl Resource {
     }
 }
 
-/// The static FDB entry (MAC address) and neighbour entries (IP addresses) that a bridge has for an endpoint. The
-/// control plane of an overlay reads them and advertises them to the other hosts.
+/// The static entries that an overlay's bridge has for one container: an FDB entry for its MAC address, and a neighbour
+/// entry for each of its IP addresses. The overlay's control plane, such as `overlay-agent`, reads these entries and
+/// advertises them to the other hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeEntries {
-    /// Name of the bridge. The plugin also lists it in [`Network::bridge_entries`](crate::Network), so that DEL can
-    /// find the entries.
+    /// Name of the bridge. The plugin must also set [`Network::bridge_entries`](crate::Network) to this name, because
+    /// that is where DEL learns which bridge has the entries.
     pub bridge: String,
     /// Name of the port that leads to the endpoint.
     pub port: String,
@@ -208,7 +218,7 @@ pub struct BridgeEntries {
     pub addresses: Vec<IpAddr>,
 }
 
-/// A sysctl.
+/// A sysctl and the value to set it to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sysctl {
     /// The network namespace in which the sysctl is set.

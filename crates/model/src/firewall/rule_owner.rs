@@ -1,4 +1,4 @@
-//! Says for whom a firewall rule exists, so that stale rules can be found.
+//! Types that describe whom a firewall rule belongs to. cnm uses them to find stale rules, and to report conflicts.
 //!
 //! A rule's *owner* is the network, endpoint (container interface), container or subnet for which the rule was created.
 //! The rule is *stale* if its owner is gone, for example after a ruleset from before a reboot was restored.
@@ -10,8 +10,8 @@ use ipnet::IpNet;
 
 use crate::{KernelError, Owner, OwnerTag};
 
-/// Says for which network, endpoint, container or subnet some firewall rules exist. The interface and address help to
-/// check whether that owner still exists.
+/// The owner of a group of firewall rules: the network, endpoint, container or subnet for which they were created.
+/// `device` and `address` help to find out whether that owner still exists.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RuleOwner {
     /// The network, endpoint, container or subnet that owns the rules.
@@ -20,38 +20,42 @@ pub struct RuleOwner {
     pub device: Option<String>,
     /// The address of the rules' container or subnet, if the rules name one.
     pub address: Option<IpAddr>,
-    /// Whether the rules are recognisably cnm's, and can be traced to a link of their container or network. cnm deletes
-    /// such rules as stale once that link is gone.
+    /// Whether cnm can prove that the rules are stale once their owner is gone. The proof needs two things: the rules
+    /// are certainly cnm's, and cnm knows which link to look for to see whether the owner exists.
     ///
-    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Stale rules that
-    /// are not traceable are deleted only in two cases:
-    /// - A link on the host shows that cnm manages their network.
-    /// - An ADD conflicts with existing rules.
+    /// False for most of cnm's iptables rules, because they look like the reference plugins' rules. Without the proof,
+    /// cnm deletes rules that look stale only in two cases:
+    /// - cnm has created links for the rules' network, and the bridge to which their container was attached still
+    ///   exists.
+    /// - An ADD cannot install its own rules, because existing rules conflict with them.
     pub is_traceable: bool,
 }
 
-/// The network, endpoint, container or subnet for which a rule was created, as far as the rule records it.
+/// Identifies the owner of a firewall rule: the network, endpoint, container or subnet for which the rule was created.
+/// The variant depends on how much the rule reveals about its owner, for example in its comment.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RuleOwnerId {
     /// All endpoints of the network with this name.
     Network(String),
     /// A single endpoint owns the rules.
     Endpoint {
-        /// The hashes that identify the endpoint in the comments of its rules.
+        /// A hash of the network's name and a hash of the interface name and container id. The comments of the
+        /// endpoint's rules begin with this pair.
         tag: OwnerTag,
         /// The name of the endpoint's network. A long name is truncated.
         network: String,
     },
     /// A container in one network owns the rules. The rules do not record the name of its interface.
     Container(Owner),
-    /// The rules let a subnet's packets through another program's firewall. The subnet's network is unknown.
+    /// A subnet owns the rules. cnm has added them to another program's firewall to let the subnet's packets through,
+    /// but cannot tell any more which network the subnet belongs to.
     Subnet {
         /// The subnet that the rules accept.
         subnet: IpNet,
-        /// The comment of the rules.
+        /// The comment that each of the subnet's accept rules carries.
         comment: String,
-        /// Whether these rules are redundant: newer rules, whose network is known, accept the same subnet on the same
-        /// interface.
+        /// Whether the subnet's rules are redundant, because cnm has since added rules for a known network that accept
+        /// the same subnet on the same interface.
         is_replaced: bool,
     },
 }
@@ -67,8 +71,11 @@ pub struct RuleConflict {
 }
 
 impl RuleOwner {
-    /// Reads from a rule's comment to which network or endpoint the rule belongs. The comment must begin with an
-    /// [`OwnerTag`]. `device` is empty if the rule names no interface.
+    /// Parses a rule's comment to find the network or endpoint that owns the rule. Returns `None` unless the comment
+    /// begins with an [`OwnerTag`] and names the network.
+    ///
+    /// `device` and `address` are the interface and the address that the rule matches. `device` is empty if the rule
+    /// matches no particular interface.
     #[must_use]
     pub fn of_comment(comment: &str, device: &str, address: Option<IpAddr>) -> Option<Self> {
         let tag = OwnerTag::read(comment)?;
@@ -76,18 +83,20 @@ impl RuleOwner {
         let id = if tag == OwnerTag::shared(&network) {
             RuleOwnerId::Network(network)
         } else if tag.endpoint == OwnerTag::shared("").endpoint {
-            // The rule belongs to a whole network, because its endpoint hash is all zeros. But the network is unknown:
-            // the name in the rule's comment does not match the network hash, so the name must have been truncated.
+            // The tag is a hash of the network's name and a hash of the endpoint. Here the endpoint hash is all zeros,
+            // so a whole network owns the rule. But the name in the comment does not match the network hash. The name
+            // must have been truncated, so the network is unknown.
             return None;
         } else {
             RuleOwnerId::Endpoint { tag, network }
         };
+        // cnm can look for a network by its name alone. To look for an endpoint, it needs the rule's interface.
         let is_traceable = !device.is_empty() || matches!(id, RuleOwnerId::Network(_));
         Some(Self { id, device: (!device.is_empty()).then(|| device.to_owned()), address, is_traceable })
     }
 
-    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. `is_traceable` is false, because a
-    /// reference plugin may have created the chain.
+    /// Returns the `RuleOwner` for a container's chain in the iptables table `nat`. A reference plugin may have created
+    /// the chain, so the result is not marked as certainly cnm's ([`RuleOwner::is_traceable`]).
     #[must_use]
     pub const fn of_container(owner: Owner, address: IpAddr) -> Self {
         Self { id: RuleOwnerId::Container(owner), device: None, address: Some(address), is_traceable: false }

@@ -1,8 +1,9 @@
 //! The trait [`Firewall`], which turns *intents* (goals such as "masquerade this subnet") into rules.
 //! `netfilter::HostFirewall` implements the trait.
 //!
-//! An `owner` is the attachment (network, container and interface name) for which a plugin was called. The *host lock*
-//! is a file lock that protects a network's shared objects from concurrent plugin calls.
+//! An `owner` is the attachment (network, container and interface name) for which a plugin was called. Docker calls an
+//! attachment an *endpoint*. A rule belongs either to one endpoint, or is *shared* by all endpoints of a network. The
+//! *host lock* is a file lock that protects shared rules and links from concurrent plugin calls.
 
 use crate::{Backend, ForwardingBackend, Intent, KernelError, Owner, RuleConflict, RuleOwner, RuleOwnerId};
 
@@ -47,19 +48,18 @@ pub trait Firewall {
         }
     }
 
-    /// Validates the host's settings file, which controls the accept rules that cnm adds to other programs' firewalls.
-    ///
-    /// # Errors
-    /// When the settings file is invalid.
+    /// Fails if the settings file `/etc/cni/cnm-firewall.json` is invalid. The file controls the accept rules that cnm
+    /// adds to other programs' firewalls.
     fn check_settings(&mut self) -> Result<(), KernelError> {
         Ok(())
     }
 
-    /// Returns the existing per-network rules that conflict with the requested rules (`intents`), and so would make
-    /// [`Firewall::install`] fail. Changes nothing.
+    /// Returns the existing per-network rules that would make [`Firewall::install`] fail, because they conflict with
+    /// the requested rules (`intents`). Changes nothing.
     ///
     /// # Errors
-    /// When the rules cannot be read, or the intents need [settings](Firewall::check_settings) that are invalid.
+    /// When the existing rules cannot be read, or when `intents` need accept rules and the settings file for those
+    /// rules is invalid ([`Firewall::check_settings`]).
     fn find_conflicts(&mut self, _owner: &Owner, _intents: &[Intent]) -> Result<Vec<RuleConflict>, KernelError> {
         Ok(Vec::new())
     }
@@ -70,8 +70,9 @@ pub trait Firewall {
         false
     }
 
-    /// Returns whether the rules of `network` were created by 0.1.0-alpha or 0.1.0-beta, and no ADD or REPAIR has
-    /// completed them since. CHECK accepts missing objects in such a network.
+    /// Returns whether `network` may lack rules that this release expects. That is the case if 0.1.0-alpha or
+    /// 0.1.0-beta has created the network's rules, and neither ADD nor `cnm repair` has added the missing rules since.
+    /// CHECK then tolerates missing firewall rules, routing rules and `unreachable` routes.
     // COMPAT(0.1.0-beta): later releases create complete rules.
     fn has_outdated_rules(&mut self, _network: &str) -> Result<bool, KernelError> {
         Ok(false)
@@ -79,16 +80,16 @@ pub trait Firewall {
 
     /// Installs the rules that the attachment `owner` requests in `intents`. Rules that exist already stay as they are.
     ///
-    /// The caller holds the host lock: exclusively if [`Firewall::needs_exclusive_lock`] says so, otherwise shared.
-    /// Without the lock, this call could skip a shared rule because it exists, just before the DEL of the network's
-    /// last endpoint deletes that rule.
+    /// The caller must hold the [host lock](crate::HostLock): exclusively if [`Firewall::needs_exclusive_lock`] says
+    /// so, otherwise shared. The lock prevents this race: `install` finds that a shared rule of the network exists, and
+    /// skips it. Then a concurrent DEL of the network's last endpoint deletes the rule, and `owner` is left without it.
     ///
     /// # Errors
     /// The first error. Rules that were already installed stay until the caller calls [`Firewall::remove`].
     fn install(&mut self, owner: &Owner, intents: &[Intent]) -> Result<(), KernelError>;
 
-    /// Completes [`Firewall::install`]: if an intent needs its subnet in a firewalld zone, adds the subnet to that
-    /// zone. The caller does not hold the host lock, because firewalld can be slow.
+    /// Adds subnets to firewalld zones, if the rules of the preceding [`Firewall::install`] need that. This is a
+    /// separate step because firewalld can be slow: the caller releases the [host lock](crate::HostLock) first.
     ///
     /// # Errors
     /// When firewalld refuses a subnet, or does not answer.
@@ -96,18 +97,19 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// Compares `intents` with the existing rules. Returns one message for each intent whose rules are missing or
-    /// different. Returns no messages if the network [has outdated rules](Firewall::has_outdated_rules).
+    /// Compares the requested rules (`intents`) with the existing rules. Returns one message for each intent whose
+    /// rules are missing or different. Reports nothing while the network's rules are still from an earlier release
+    /// ([`Firewall::has_outdated_rules`]).
     fn compare(&mut self, owner: &Owner, intents: &[Intent]) -> Result<Vec<String>, KernelError>;
 
     /// Deletes `plugin`'s rules for the attachment `owner` from every backend, whether cnm or the corresponding
     /// reference plugin has created them.
     ///
-    /// The network's shared rules stay. Missing rules are not an error.
+    /// The caller does not hold the [host lock](crate::HostLock). The network's shared rules stay. Missing rules are
+    /// not an error.
     ///
-    /// `known` are the intents that ADD has installed for `owner`, if the caller can reconstruct them. Some rules of
-    /// the reference plugins can only be found by the addresses in these intents. The caller does not hold the host
-    /// lock.
+    /// `known` lists what ADD has requested for `owner`, if the caller can reconstruct that. These requests contain the
+    /// container's addresses, and some rules of the reference plugins can be found only by address.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
@@ -115,8 +117,9 @@ pub trait Firewall {
 
     /// Deletes the rules that the endpoints of `network` share.
     ///
-    /// The caller holds the host lock exclusively, and has checked under the lock that the network has no endpoint. So
-    /// a concurrent ADD either counts as an endpoint, or runs afterwards and creates the rules again.
+    /// The caller must hold the [host lock](crate::HostLock) exclusively, and must have checked under the lock that the
+    /// network has no endpoint. This makes a concurrent ADD safe. Either the caller sees that ADD's endpoint and keeps
+    /// the rules, or the ADD gets the lock later and creates the rules again.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.
@@ -124,8 +127,8 @@ pub trait Firewall {
 
     /// Removes the network's subnets from their firewalld zone.
     ///
-    /// Call this after [`Firewall::remove_shared`], without the host lock. It also works if an earlier process was
-    /// killed between the two calls.
+    /// Call this after [`Firewall::remove_shared`], once the [host lock](crate::HostLock) is released. The two calls
+    /// need not come from the same process: if a process is killed between them, a later process can make this call.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be removed.
@@ -133,7 +136,7 @@ pub trait Firewall {
         Ok(())
     }
 
-    /// GC: deletes the rules of one plugin that belong to attachments of `network` which are not `valid`.
+    /// Deletes `plugin`'s rules for all attachments of `network` except those in `valid`. This implements GC.
     ///
     /// # Errors
     /// Continues after a failure, then reports everything that could not be deleted.

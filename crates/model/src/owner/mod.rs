@@ -52,10 +52,11 @@ impl Owner {
         name
     }
 
-    /// Returns the name of the ifb device that limits traffic from the sandbox, as the reference plugin computes it.
+    /// Returns the name of the ifb device through which the plugin `bandwidth` limits the container's outgoing traffic.
+    /// The reference plugin computes the same name.
     ///
-    /// The interface name is not hashed. So two interfaces of a container on one network would get the same ifb name,
-    /// and the second one needs [`Owner::second_ifb_name`].
+    /// The name depends only on the network and the container, not on the interface. If a container has two interfaces
+    /// on one network, the second interface therefore uses [`Owner::second_ifb_name`] instead.
     #[must_use]
     pub fn ifb_name(&self) -> String {
         format!("bwp{}", hex_of_sha512(&format!("{}{}", self.network, self.container), 12))
@@ -67,28 +68,32 @@ impl Owner {
         format!("bwp{}", hex_of_sha512(&format!("{}\n{}\n{}", self.network, self.container, self.ifname), 12))
     }
 
-    /// Returns the MAC address of the ifb device that limits this attachment's traffic. The address is a hash that
-    /// identifies the container's interface.
+    /// Returns the MAC address of the ifb device that limits this attachment's traffic. The address is a hash of the
+    /// network name, container id and interface name, so it shows which attachment the device belongs to.
     ///
-    /// The device's name cannot identify the interface, because the usual name is the same for all of the container's
-    /// interfaces in the network. Nor can the alias, which is missing if ADD was killed.
+    /// The device's name and alias cannot serve that purpose. [`Owner::ifb_name`] is the same for all of a container's
+    /// interfaces on one network. The alias is missing if ADD was killed before it could set the alias.
     #[must_use]
     pub fn ifb_mac(&self) -> Mac {
         Mac::local(hash(&format!("ifb\n{}\n{}\n{}", self.network, self.container, self.ifname)))
     }
 
-    /// Returns the temporary name of a link in the sandbox that cannot be created with its final name
+    /// Returns a temporary name under which the container's link can be created before it is renamed. Some kernels
+    /// refuse to create a macvlan `eth0` in a container if the parent's namespace also has an `eth0`
     /// ([`LinkSpec::temporary_name`](crate::LinkSpec::temporary_name)).
     #[must_use]
     pub fn temporary_link(&self) -> String {
         self.host_link().replacen("veth", "cnm.", 1)
     }
 
-    /// Returns the metric by which DEL finds this attachment's routes that do not disappear with its link: host routes
-    /// (macvlan's `hostAccess`) and `unreachable` routes.
+    /// Returns the metric that marks a route as belonging to this attachment.
     ///
-    /// It is at least 2^30, which the kernel and administrators do not use. With 200 attachments to a network, the
-    /// probability that two have the same metric is about 1 in 50,000.
+    /// Some routes outlive the container's link: the host's routes to the container (macvlan's `hostAccess`), and
+    /// `unreachable` routes. DEL finds them by this metric.
+    ///
+    /// The metric is a hash of the container id and interface name. It is at least 2^30, a range that the kernel and
+    /// administrators do not use. With 200 attachments to a network, the probability that two have the same metric is
+    /// about 1 in 50,000.
     #[must_use]
     pub fn route_metric(&self) -> u32 {
         u32::from_be_bytes(hash(&format!("{}\n{}", self.container, self.ifname))) >> 2 | ROUTE_METRIC_MARK
@@ -109,8 +114,8 @@ impl Owner {
         }
     }
 
-    /// Returns the comment of a firewall rule or set element: the attachment's hashes (`OwnerTag`), then the
-    /// human-readable names, at most 128 bytes.
+    /// Returns the comment for this attachment's firewall rules and set elements, cut to 128 bytes:
+    /// `<tag>, net: <network>, if: <interface>, id: <container>`. The tag is the pair of hashes from [`Owner::tag`].
     ///
     /// The reference plugins write the same text for masquerading with nftables. So cnm's DEL deletes their rules, and
     /// vice versa.
@@ -120,10 +125,10 @@ impl Owner {
         truncate(text.replace('"', ""), MAX_COMMENT)
     }
 
-    /// Returns the comment of a published port's nftables map element: the attachment's hashes (`OwnerTag`), a 16-digit
-    /// hash of the container id, and then the human-readable names.
+    /// Returns the comment for the nftables map element that publishes a port. It is like [`Owner::comment`], but also
+    /// has a 16-digit hash of the container id before the names.
     ///
-    /// The additional hash shows whether two attachments that publish the same port belong to the same container.
+    /// If two attachments publish the same port, this hash shows whether they belong to the same container.
     #[must_use]
     pub fn container_comment(&self) -> String {
         let container = OwnerTag::short_hash(&self.container);
@@ -142,12 +147,11 @@ impl Owner {
         self.full_alias(addresses, None, &[])
     }
 
-    /// Returns [`Owner::alias`] with two additions: the `foreign` links after the hashes, and the container's `name` at
-    /// the end.
+    /// Returns [`Owner::alias`] with two optional additions: `foreign:<link>` before the addresses for each link in
+    /// `foreign`, and `, name: <name>` at the end for the container's name.
     ///
-    /// `foreign` names the network's links that another program has created, such as an administrator's bridge. If such
-    /// a link is deleted, `cnm repair` must not recreate it. The alias is then the only record that the link was not
-    /// cnm's.
+    /// `foreign` lists the network's links that cnm has not created, such as an administrator's bridge. If such a link
+    /// is deleted, `cnm repair` must not recreate it. The alias is then the only record that the link was not cnm's.
     #[must_use]
     pub fn full_alias(&self, addresses: &[IpNet], name: Option<&str>, foreign: &[String]) -> String {
         let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
@@ -183,8 +187,8 @@ impl Owner {
         truncate(format!("cnm network {} {network}", hex_of_sha512(network, HASH_DIGITS)), MAX_ALIAS)
     }
 
-    /// Returns the network's name in an alias that [`Owner::network_alias`] has made. `None` for other aliases, and if
-    /// the name was too long for it.
+    /// Extracts the network's name from an alias made by [`Owner::network_alias`]. Returns `None` for other aliases,
+    /// and if the name was truncated.
     #[must_use]
     pub fn network_of_alias(alias: &str) -> Option<&str> {
         let (_, network) = alias.strip_prefix("cnm network ")?.split_once(' ')?;

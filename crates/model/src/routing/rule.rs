@@ -1,8 +1,9 @@
-//! Policy routing rules (`ip rule`). They keep an internal network isolated even if another program deletes its
-//! firewall rules.
+//! Policy routing rules (`ip rule`) that isolate traffic. There are two sets of rules:
 //!
-//! An *internal* network has no connection to other networks. A second set of rules isolates the *tunnel*: the
-//! WireGuard device that carries encrypted overlays between the hosts.
+//! - The first set isolates an *internal* network, which must have no connection to other networks. These rules keep
+//!   the network isolated even if another program deletes its firewall rules.
+//! - The second set isolates the *tunnel*: the WireGuard device that carries encrypted overlays between the hosts.
+//!   These rules keep the host from forwarding other packets into or out of the tunnel.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,19 +19,23 @@ const RT_TABLE_MAIN: u32 = 254;
 
 /// Priority of the rules that let an internal network reach the host.
 ///
-/// The kernel tries rules in ascending order. The rules of internal networks come after the kernel's rules (0 and
-/// 1000), and before the rules of VPN programs, which may route all packets (tailscale: 5210 to 5270).
+/// The kernel tries rules in ascending order of priority. cnm's priorities begin at 1024, so its rules come after the
+/// kernel's own (0 for the table `local`, 1000 for VRFs). They come before the rules of VPN programs, which may capture
+/// all packets; tailscale, for example, uses 5210 to 5270.
 const TO_HOST: u32 = 1024;
 /// Priority of the rules that let an internal network reach its own subnets.
 const TO_SUBNET: u32 = 1025;
-/// Priority of the rules that drop all other packets of an internal network.
+/// Priority of the rules that drop an internal network's packets unless they go to the host or to the network's own
+/// subnets.
 const TO_OTHERS: u32 = 1026;
 
 /// Priority of the rule that lets packets from the overlays' WireGuard device reach the host.
 const FROM_TUNNEL_TO_HOST: u32 = 1027;
-/// Priority of the rules for packets that may enter the overlays' WireGuard device.
+/// Priority of the rules that let packets into the WireGuard tunnel between the hosts: this host's own packets, and
+/// packets that it relays from one host to another.
 const INTO_TUNNEL: u32 = 1028;
-/// Priority of the rules that drop all other packets to and from the overlays' WireGuard device.
+/// Priority of the rules that drop packets to and from the WireGuard tunnel, unless a rule with the priority
+/// `FROM_TUNNEL_TO_HOST` or `INTO_TUNNEL` has allowed them.
 const NOT_INTO_TUNNEL: u32 = 1029;
 
 /// A policy routing rule.
@@ -60,17 +65,19 @@ pub enum RuleAction {
 }
 
 impl RoutingRule {
-    /// Returns the rules that isolate an internal network whose packets enter the host by `device`. The packets may
-    /// reach only the host and the network's own `subnets`. The subnets are allowed because the host routes packets for
-    /// a published port back into the network.
+    /// Returns the rules that isolate an internal network. Its packets enter the host by `device`, and may reach only
+    /// the host and the network's own `subnets`.
+    ///
+    /// The rules for `subnets` are needed for published ports. If a container connects to a published port of a
+    /// container in the same network, the host has to route the packets back into that network.
     #[must_use]
     pub fn of_internal_network(network: &str, device: &str, subnets: &[IpNet]) -> Vec<Self> {
         let network = network_group(network);
         let rule = |priority, dst, action| Self { priority, iif: device.to_owned(), dst, action, network };
         let everywhere = [IpAddr::from(Ipv4Addr::UNSPECIFIED), IpAddr::from(Ipv6Addr::UNSPECIFIED)];
         let everywhere = everywhere.map(|any| IpNet::new_assert(any, 0));
-        // Repeat the kernel's `lookup local` rule. It normally comes first, but hosts with VRFs move it after all other
-        // rules. The `prohibit` rule would then drop packets to the host itself.
+        // Let packets reach the host itself before the `prohibit` rules below can drop them. The kernel's own
+        // `lookup local` rule normally does that, but hosts with VRFs move it after all other rules.
         let to_host = everywhere.iter().map(|all| rule(TO_HOST, *all, RuleAction::Lookup(RT_TABLE_LOCAL)));
         let to_subnets =
             subnets.iter().map(|subnet| rule(TO_SUBNET, subnet.trunc(), RuleAction::Lookup(RT_TABLE_MAIN)));
@@ -98,7 +105,8 @@ impl RoutingRule {
         ]
     }
 
-    /// Returns whether the rule is one of [`RoutingRule::of_internal_network`] for `network`.
+    /// Returns whether this is one of the rules that isolate the internal network `network`
+    /// ([`RoutingRule::of_internal_network`]).
     #[must_use]
     pub fn belongs_to(&self, network: &str) -> bool {
         self.network == network_group(network)

@@ -1,7 +1,9 @@
 //! Sets up source-based routing in a container's network namespace (the *sandbox*) for the plugin `sbr`, so that
 //! packets leave through the link that has their source address.
 //!
-//! Each address gets a rule (`ip rule add from ADDRESS lookup TABLE`), whose routing table holds the link's routes.
+//! Each address of the link (a `Source`) gets its own routing table, and a rule that selects this table:
+//! `ip rule add from ADDRESS lookup TABLE`. The link's routes are moved from the table `main` into these tables. If the
+//! configuration names a table, all rules select that table, and no route is moved.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +18,7 @@ use crate::session::Session;
 
 /// The lowest routing table number that `sbr` allocates, as in the reference plugin.
 const FIRST_TABLE: u32 = 100;
-/// `RT_TABLE_MAIN`
+/// The number of the routing table `main` (`RT_TABLE_MAIN`).
 pub(super) const TABLE_MAIN: u32 = 254;
 /// Tables of the kernel: `default`, `main` and `local`.
 pub(super) const KERNEL_TABLES: [u32; 3] = [253, TABLE_MAIN, 255];
@@ -71,8 +73,9 @@ fn add_rule(session: &mut Session<'_>, rules: &[SourceRule], source: &Source, ta
 
 /// Finds the routing table that an earlier ADD has assigned to a source address.
 ///
-/// Normally the address's `ip rule` names the table. A failed ADD may have left a table with the address's routes, but
-/// no rule. The search for such a table skips `assigned_tables`, the tables of other addresses.
+/// Normally the address's `ip rule` names the table. But a failed ADD may have filled a table without leaving a rule.
+/// So if the address has no rule, this function looks for a table that no rule uses and that has the address's default
+/// route or subnet route. It skips `assigned_tables`, which the caller has just given to other addresses.
 fn find_assigned_table(
     rules: &[SourceRule],
     routes: &[Route],
@@ -107,10 +110,12 @@ fn must_copy(route: &Route) -> bool {
     route.table == Some(TABLE_MAIN) && !is_link_local
 }
 
+/// Whether `route` is a default route via the gateway of `source`.
 fn is_default_of(route: &Route, source: &Source) -> bool {
     route.dst.prefix_len() == 0 && route.gateway.is_some() && route.gateway == source.gateway
 }
 
+/// Whether `route` is the on-link route to the subnet of `source`.
 fn is_subnet_of(route: &Route, source: &Source) -> bool {
     route.gateway.is_none() && route.dst.trunc() == source.address.trunc()
 }
@@ -194,7 +199,8 @@ pub(crate) fn check(session: &mut Session<'_>, routing: &SourceRouting) -> Resul
     Ok(())
 }
 
-/// Deletes the rules for the addresses of the endpoint's link. The routes are deleted with the link.
+/// Deletes the routing rules for the addresses of the container's interface. The routes need no cleanup: the kernel
+/// deletes them with the interface.
 pub(crate) fn delete(kernel: &mut dyn Kernel, owner: &Owner) -> Result<(), Error> {
     if !kernel.has_sandbox() {
         return Ok(());
