@@ -3,8 +3,12 @@
 //!
 //! The plugin builds its requests with these types. From a response, it parses only the few keys that it needs.
 //!
-//! A host subnet is the range of an overlay's subnet from which one host assigns addresses. A host reserves ("claims")
-//! its host subnets by announcing them to the other hosts.
+//! Terms:
+//!
+//! - A *host subnet* is the range of an overlay's subnet from which one host assigns addresses. A host reserves
+//!   ("claims") its host subnets by announcing them to the other hosts.
+//! - An overlay's *definition* consists of the subnets and options that must be the same on all hosts.
+//! - The *routing mesh* (`ingress`) publishes a container's ports on every host of the overlay.
 
 #![forbid(unsafe_code)]
 
@@ -167,8 +171,8 @@ pub struct AdmitRequest {
     // COMPAT(0.1.0): that version omits the field.
     #[serde(default)]
     pub local_source: Option<LocalSource>,
-    /// The address ranges (host subnets) from which the plugin proposes to assign addresses on this host. If a range
-    /// lies in a subnet listed in `host_prefixes`, the agent may choose another range instead.
+    /// The address ranges (host subnets) that the plugin would use for this host's containers. If a range lies in one
+    /// of the subnets in `host_prefixes`, it is only a proposal, and the agent may choose another range.
     #[serde(rename = "parts")]
     pub host_subnets: Vec<IpNet>,
     /// The subnets that are divided between the hosts, each with the prefix length of the range that one host gets.
@@ -182,10 +186,10 @@ pub struct AdmitRequest {
     /// connected.
     #[serde(default)]
     pub claim: bool,
-    /// Whether the container is already connected, as during CNI's CHECK or a repair. The agent then accepts settings
-    /// that conflict with other hosts' settings.
+    /// Whether the container is already connected, as during CHECK or `cnm repair`.
     ///
-    /// A refusal would keep a repair from restoring the running container's firewall rules.
+    /// If so, the agent accepts the request even if the settings conflict with other hosts' settings. Otherwise such a
+    /// conflict would make `cnm repair` fail, and the running container would not get its firewall rules back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub connected: bool,
     /// Whether ports of containers are published on every host.
@@ -293,14 +297,16 @@ pub enum Response {
     Network {
         /// The network's definition. `None` if no host has the network.
         network: Option<OverlayDefinition>,
-        /// Whether `network create` on this host must use the settings in `network`. False after this host has removed
-        /// the network, so that the user can create it again with other settings.
+        /// Whether the definition in the field `network` is mandatory for `cnm network create` on this host. It is not
+        /// mandatory after this host has removed the network, so that the user can create the network again with other
+        /// settings.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         binding: bool,
     },
     /// The response to [`Request::Drain`].
     Drained {
-        /// The networks in which the routing mesh publishes ports of the drained container.
+        /// The networks in which the container has ports that all hosts publish (routing mesh). These ports send no new
+        /// connections to the container.
         drained: BTreeSet<String>,
     },
     /// The response to [`Request::Networks`].
@@ -312,9 +318,11 @@ pub enum Response {
     Tunnel {
         /// The local address for the VXLAN device: normally the address at which other hosts reach this agent.
         ///
-        /// `None` tells the plugin to take an address of the default route's interface. The agent sends `None` if
-        /// another host might use different addresses for VXLAN and for its agent, as versions before 0.2.0 can. This
-        /// keeps all VXLAN devices in the same underlay network.
+        /// `None` tells the plugin to take an address of the default route's interface instead.
+        ///
+        /// The agent sends `None` if another host has two different addresses for its agent and for VXLAN. That host's
+        /// VXLAN address may be on the default route's interface, and all hosts must use the same underlay network. For
+        /// a host with a version before 0.2.0, the agent assumes two addresses until it knows the host's VXLAN address.
         address: Option<IpAddr>,
     },
     /// The response to [`Request::Remove`] and [`Request::Leave`].

@@ -26,7 +26,8 @@ pub enum Code {
     TryAgain,
     /// 50, from STATUS only: the plugin cannot attach containers now.
     NotAvailable,
-    /// 51, from STATUS only: the plugin cannot attach containers now, and attached ones may have limited connectivity.
+    /// 51, from STATUS only: containers may have limited connectivity. In the specification, this code also means that
+    /// ADD would fail. cnm's plugins, however, use it for problems with which ADD usually succeeds.
     LimitedConnectivity,
     /// 999: any other failure.
     Internal,

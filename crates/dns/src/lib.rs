@@ -1,15 +1,19 @@
-//! Container DNS: the files from which `cnm-resolver` learns the names of containers, and the client of its control
-//! socket.
+//! Container DNS: writes the files from which the DNS server `cnm-resolver` (the resolver) learns the containers'
+//! names, and notifies the resolver through its control socket.
 //!
-//! The plugin `dnsname` writes this host's containers to one file per network, under the lock `/run/cnm-dns.lock`.
-//! `overlay-agent` writes the containers of other hosts to separate files.
+//! There are three kinds of files:
 //!
-//! The resolver opens sockets inside each container's network namespace (its sandbox). So each attachment also gets a
-//! sandbox file, which holds the path of that namespace. The file's name is the attachment's tag: hashes of the network
-//! name, the container id and the interface name.
+//! - A *network file* lists this host's containers in one network. The plugin `dnsname` writes it while holding the
+//!   lock `/run/cnm-dns.lock`.
+//! - `overlay-agent` lists the containers of other hosts in one file per network and host.
+//! - A *sandbox file* holds the path of a container's network namespace (its sandbox). The resolver needs the path
+//!   because it listens for queries inside that namespace. Each attachment has one sandbox file.
+//!
+//! A sandbox file is named after the attachment's *tag*, which consists of hashes of the network name, the container id
+//! and the interface name.
 //!
 //! Two earlier DNS servers may still run: the dnsmasq of podman's own `dnsname` plugin, and the aardvark-dns of cnm
-//! 0.1.0-beta. ADD takes over their names, and stops them.
+//! 0.1.0-beta. ADD takes over the DNS names that they serve, and stops both servers.
 
 #![forbid(unsafe_code)]
 
@@ -43,14 +47,17 @@ pub struct HostDns {
     sandbox: Option<String>,
     /// The cookie (`SO_NETNS_COOKIE`) of the sandbox's network namespace, if the kernel supports cookies.
     netns_cookie: Option<u64>,
-    /// Whether a namespace path that ADD has saved takes precedence over `sandbox`. True for a CHECK or REPAIR that
-    /// examines only the host, and skips the container's network namespace.
+    /// Whether to ignore `sandbox` if an earlier ADD has already saved the path of the container's network namespace.
+    /// True in the calls of `cnm repair --watch`, which repairs only the host and leaves the container's namespace
+    /// alone.
     prefers_saved_path: bool,
 }
 
 impl HostDns {
-    /// Creates the handle for one plugin call. `sandbox` is the path of the container's network namespace. With
-    /// `prefers_saved_path`, a path saved by an earlier ADD takes precedence over `sandbox`.
+    /// Prepares access to container DNS for one plugin call.
+    ///
+    /// `sandbox` is the path of the container's network namespace, which ADD saves for the resolver. With
+    /// `prefers_saved_path`, a path that an earlier ADD has saved is never replaced.
     #[must_use]
     pub fn new(sandbox: Option<&str>, prefers_saved_path: bool) -> Self {
         Self { sandbox: sandbox.map(str::to_owned), netns_cookie: None, prefers_saved_path }
@@ -83,8 +90,9 @@ impl DnsServer for HostDns {
             let sandbox = sandbox.map_err(|error| KernelError::io(format!("open {path}"), &error))?;
             let sandbox = match directory.read_sandbox(&tag)? {
                 Some(saved) if self.prefers_saved_path => saved,
-                // Keep the path that ADD has saved if it leads to the same namespace. A repair may pass
-                // `/proc/PID/ns/net`, which becomes invalid if that process exits before the container.
+                // If the saved path and the new path lead to the same namespace, keep the saved path. `cnm repair` also
+                // runs this code, and may pass `/proc/PID/ns/net`. That path breaks if the process exits while the
+                // container keeps running.
                 Some(saved) if saved.cookie.is_some() && saved.has_same_netns(&sandbox) => saved,
                 _ => sandbox,
             };
@@ -113,10 +121,13 @@ impl DnsServer for HostDns {
 
         let tag = owner.tag().to_string();
         let has_sockets = directory.read_sandbox(&tag)?.is_some();
+        // `check TAG` asks the resolver to verify its sockets in the container. Without a tag, the resolver verifies
+        // only that it listens on the networks' gateway addresses.
         let check = if has_sockets { format!("check {tag}") } else { "check".into() };
         let response = request::ask(&directory, &check)?;
-        // A container that an earlier release connected may have no resolver sockets in its network namespace. It
-        // queries its gateway address instead. That is no fault as long as that release's DNS server listens there.
+        // COMPAT(0.1.0): containers that 0.1.0 or 0.1.0-beta connected may send their DNS queries to the gateway
+        // address, and have no sandbox file. Their DNS works as long as the old release's server still listens on that
+        // address.
         if !has_sockets && upgrade::serves_gateways(&directory, response.as_deref())? {
             return Ok(None);
         }
@@ -167,11 +178,10 @@ pub fn follow_lease(
     if new == old { Ok(()) } else { directory.write(&owner.network, &new) }
 }
 
-/// Moves the resolver's sockets for a Docker container to the network namespace at `path`. Does nothing if the sockets
-/// are already in that namespace, or if the attachment has no DNS names.
+/// Makes the resolver listen in a Docker container's final network namespace, which is at `path`.
 ///
-/// # Errors
-/// If the namespace does not exist, or the resolver fails.
+/// Docker before version 27 creates that namespace only after ADD, so ADD has opened the resolver's sockets in a
+/// temporary namespace. Does nothing if the sockets have already moved, or if the attachment has no DNS names.
 pub fn move_sandbox(owner: &Owner, path: &str) -> Result<(), KernelError> {
     let directory = Directory::lock()?;
     let tag = owner.tag().to_string();
@@ -203,8 +213,8 @@ pub fn gateways() -> Result<Vec<IpAddr>, KernelError> {
 /// Removes attachments from the network `name`, and notifies the resolver, which exits if no container is left.
 ///
 /// - `remove` deletes the attachments' lines from the network's file of DNS names.
-/// - `find_sandboxes` returns the names of the sandbox files to delete. Each such file tells the resolver one
-///   attachment's network namespace.
+/// - `find_sandboxes` returns the names of these attachments' sandbox files, which are then deleted. A sandbox file
+///   holds the path of a container's network namespace.
 ///
 /// All steps run even if there is nothing to remove, because an earlier DEL may have been killed halfway.
 fn remove_entries(
@@ -222,8 +232,9 @@ fn remove_entries(
         let before = network.file.clone();
         remove(&mut network.file);
         if network.file == before && !before.is_unused() {
-            // Do not rewrite an unchanged file: the resolver would read all networks again. Only delete the network's
-            // old file, which can remain under another name after the option `internal` has changed.
+            // Do not rewrite an unchanged file, because the resolver would then read all networks again. But a stale
+            // second file may have to be deleted: the file's name depends on the option `internal`, so changing that
+            // option can leave a file with the previous name behind.
             directory.remove_stale_network_file(name, network)?;
         } else {
             directory.write(name, network)?;
@@ -242,9 +253,11 @@ fn remove_entries(
 
     let was_last_container = is_unused && directory.list_networks()?.is_empty();
     if was_last_container {
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, may still run.
         upgrade::stop_aardvark(&directory)?;
         directory::remove(&directory.log())?;
     } else {
+        // COMPAT(0.1.0-beta): if that release's aardvark-dns still runs, it must read the changed files.
         upgrade::reload_aardvark(&directory)?;
     }
     // Even if nothing was removed, make the resolver look for changed files: an earlier DEL may have been killed after

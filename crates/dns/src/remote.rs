@@ -1,8 +1,9 @@
-//! Reads the names of local containers, and writes the names of remote containers, on behalf of `overlay-agent`.
+//! Gives `overlay-agent` access to the files of container DNS. The agent reads the DNS names of this host's (local)
+//! containers, and writes the names of other hosts' (remote) containers.
 //!
-//! A network's main file lists the local containers. The network also has one file per remote host, so that a change
-//! writes only a few lines. The hosts' files need no lock, because only `overlay-agent` writes them.
-//! Their lines have the format of [`NetworkFile`](crate::NetworkFile).
+//! The local containers of a network are in the *network file* ([`NetworkFile`](crate::NetworkFile)). The remote
+//! containers are in one file per network and host, so that a change rewrites only a few lines. These per-host files
+//! have the same container lines as a network file. They need no lock, because only `overlay-agent` writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,8 +24,11 @@ impl Directory {
         Ok(self.read(network)?.map(|network| network.file.local_names()).unwrap_or_default())
     }
 
-    /// Replaces a network's remote containers with `entries`. If `keeps_old_entries` returns true for a host's tunnel
-    /// address, that host's old entries are merged with its new entries instead.
+    /// Replaces the DNS entries of a network's containers on other hosts with `entries`.
+    ///
+    /// After a restart, the agent does not know all containers yet, so `entries` may be incomplete. The old entries of
+    /// a host therefore stay if `keeps_old_entries` returns true for the host's tunnel address. The host's new entries
+    /// are then added to the old ones.
     pub fn set_remote(
         &self,
         network: &str,
@@ -46,7 +50,8 @@ impl Directory {
                 self.write_host(network, host, &format_entries(&lines))?;
             }
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, reads only the network's main file.
+        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, does not read the per-host files. If it still
+        // runs, copy the entries into the network file, which it does read.
         upgrade::copy_remote_for_aardvark(self, network)
     }
 
@@ -70,9 +75,9 @@ impl Directory {
             text.push_str(&format_entries(&new));
             self.write_host(network, host, &text)?;
         }
-        // COMPAT(0.1.0-beta): that release's DNS server, aardvark-dns, needs copies of the remote entries in the
-        // network's main file. The copies stay after aardvark-dns exits. So also update them whenever entries are
-        // removed (`old`), or a removed container's name would still resolve.
+        // COMPAT(0.1.0-beta): while that release's DNS server, aardvark-dns, runs, the network file has copies of the
+        // remote entries, which must be kept up to date. Copies may remain after aardvark-dns has exited. So clean them
+        // up whenever an entry is removed; otherwise the removed container's name would still resolve.
         if !old.is_empty() || upgrade::is_aardvark_running(self)? {
             upgrade::copy_remote_for_aardvark(self, network)?;
         }

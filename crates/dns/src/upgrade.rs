@@ -1,10 +1,12 @@
 //! Keeps container DNS working after an upgrade, while the DNS server or the files of an earlier release still exist.
 //!
-//! The earlier releases differ as follows:
-//! - 0.1.0-beta ran aardvark-dns instead of `cnm-resolver`. Both servers read the same network files, so no name is
-//!   lost when aardvark-dns is stopped.
-//! - The resolver of 0.1.0 is called *outdated*. Its control socket does not know the requests `catch-up`, `add` and
-//!   `version`, nor `check` without an argument.
+//! cnm's DNS server is `cnm-resolver` (the resolver). It reads a network's local containers from the *network file*,
+//! and the containers of other hosts from one file per host. The earlier releases differ as follows:
+//!
+//! - 0.1.0-beta ran aardvark-dns instead of the resolver. The network files have the same format for both servers, so
+//!   no name is lost when aardvark-dns is stopped.
+//! - The resolver of 0.1.0 is called *outdated* here. Its control socket rejects the requests `catch-up`, `add` and
+//!   `version`. It accepts the request `check` only with an argument.
 //! - Neither release saved the DNS domain of a network.
 
 use std::collections::BTreeMap;
@@ -33,8 +35,8 @@ pub(crate) fn update_outdated(directory: &Directory) -> Result<bool, KernelError
 ///
 /// All containers of 0.1.0-beta, and the Docker containers of 0.1.0, send their queries only to these addresses.
 ///
-/// `response` is the running resolver's response to the control request `check` without an argument. The resolver of
-/// 0.1.0 responds with `unknown request`.
+/// The caller must first send the request `check`, without an argument, to the resolver's control socket, and pass the
+/// result as `response`. The response `unknown request` identifies the resolver of 0.1.0.
 pub(crate) fn serves_gateways(directory: &Directory, response: Option<&str>) -> Result<bool, KernelError> {
     Ok(response.is_some_and(|response| response.starts_with(UNKNOWN_REQUEST)) || is_aardvark_running(directory)?)
 }
@@ -56,10 +58,11 @@ pub(crate) fn is_aardvark_running(directory: &Directory) -> Result<bool, KernelE
     Ok(aardvark_lock_file(directory).exists() && !find_aardvark_processes(directory)?.is_empty())
 }
 
-/// Updates the remote containers in the network file, for aardvark-dns (the DNS server of cnm 0.1.0-beta).
+/// Copies the DNS entries of other hosts' containers from the per-host files into the network's own file. aardvark-dns,
+/// the DNS server of cnm 0.1.0-beta, reads only the latter.
 ///
-/// - If aardvark-dns is running, copies their entries from the per-host files, which aardvark-dns does not read.
-/// - Otherwise, removes all remote entries from the network file, even if the `overlay-agent` of 0.1.0-beta wrote them.
+/// If aardvark-dns is not running, removes all such entries from the network's own file instead. That includes the
+/// entries that the `overlay-agent` of 0.1.0-beta wrote there.
 pub(crate) fn copy_remote_for_aardvark(directory: &Directory, network: &str) -> Result<(), KernelError> {
     let lines = if is_aardvark_running(directory)? { directory.remote_lines(network) } else { String::new() };
     let lines: Vec<String> = lines.lines().map(str::to_owned).collect();

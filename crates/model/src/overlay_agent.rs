@@ -1,9 +1,13 @@
 //! The paths, names and versions that the plugins and the daemon `overlay-agent` must agree on.
 
-/// The layout version of the overlays' nftables sets that `overlay-agent` writes, such as the allowed VXLAN senders.
+/// The format version of the nftables sets that `overlay-agent` writes, such as the set of hosts that may send VXLAN
+/// packets.
 ///
-/// The agent reports this number to the plugin, because an old agent may still run after an upgrade. cnm's tables as a
-/// whole have a separate layout version, in `nftables/definition.rs` of the crate `netfilter`.
+/// The plugin's firewall rules read these sets, so the plugin and the agent must use the same format. After an upgrade,
+/// an old agent may still run. The agent therefore reports its number to the plugin.
+///
+/// Do not confuse this number with the layout version of cnm's nftables tables, which is in `nftables/definition.rs` of
+/// the crate `netfilter`.
 pub const FIREWALL_LAYOUT: u32 = 2;
 
 /// Path of the Unix socket at which `overlay-agent` accepts requests.
@@ -13,7 +17,7 @@ pub const OVERLAY_AGENT_SOCKET: &str = "/run/overlay-agent.sock";
 /// need not mount all of `/run`.
 pub const OVERLAY_AGENT_POD_SOCKET: &str = "/run/cnm/overlay-agent.sock";
 
-/// The WireGuard device that `overlay-agent` creates. Encrypted overlays send their packets by it.
+/// The name of the WireGuard device that `overlay-agent` creates. It carries the VXLAN packets of encrypted overlays.
 pub const ENCRYPTED_UNDERLAY: &str = "cnmwg";
 
 /// The state directory of `overlay-agent`. The file `VNI.json` holds the address ranges that this host assigns to

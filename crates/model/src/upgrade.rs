@@ -1,18 +1,18 @@
-//! Adds the words "from an older version" to the comments of nftables objects that an upgrade has taken over from the
-//! releases 0.1.0-alpha and 0.1.0-beta.
+//! Marks the nftables objects that stem from the releases 0.1.0-alpha and 0.1.0-beta. When an upgrade converts such an
+//! object, it adds the words "from an older version" to the object's comment.
 //!
-//! Those releases created fewer rules. So if a network's comments have these words, CHECK does not report that the
-//! network lacks rules.
+//! Those releases created fewer rules than the current release, so CHECK would report missing rules for their networks.
+//! The words tell CHECK not to report that.
 
 use crate::owner::tag::{MAX_COMMENT, OwnerTag, TAG_LENGTH, truncate};
 
-/// The words in a firewall comment that mark the object as taken over from an earlier release. They follow the
-/// comment's leading hashes (the tag). Do not change the words: 0.1.0 writes them, too.
+/// The words that an upgrade inserts into the comment of an nftables object from 0.1.0-alpha or 0.1.0-beta. Do not
+/// change the words: 0.1.0 writes them, too.
 const OUTDATED: &str = " from an older version";
 
 impl OwnerTag {
-    /// Inserts the words "from an older version" into a firewall comment, after the hashes that identify the network
-    /// and the attachment.
+    /// Marks an nftables object as stemming from 0.1.0-alpha or 0.1.0-beta, by inserting "from an older version" into
+    /// its `comment`. The words go after the leading hashes, which identify the network and the attachment.
     #[must_use]
     pub fn outdated_comment(comment: &str) -> String {
         match comment.split_at_checked(TAG_LENGTH) {
@@ -23,7 +23,8 @@ impl OwnerTag {
         }
     }
 
-    /// Returns whether a firewall comment has the words "from an older version" ([`OwnerTag::outdated_comment`]).
+    /// Returns whether an nftables object stems from 0.1.0-alpha or 0.1.0-beta. An upgrade has then marked its
+    /// `comment` with [`OwnerTag::outdated_comment`].
     #[must_use]
     pub fn is_outdated(comment: &str) -> bool {
         comment.get(TAG_LENGTH..).is_some_and(|rest| rest.starts_with(OUTDATED))

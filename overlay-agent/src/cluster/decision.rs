@@ -1,9 +1,16 @@
-//! Decides which subnets and options of an overlay are valid for the whole cluster: the overlay's "definition". ADD,
-//! `network create` and `cnm status` compare this host's settings with the definition.
+//! Decides which subnets and options of an overlay are valid for the whole cluster. These settings are the overlay's
+//! *definition*. ADD, `network create` and `cnm status` compare this host's settings with the definition.
 //!
-//! Normally, `network create` has written the definition to the catalog, the list of networks that all hosts replicate.
-//! The catalog is unreliable for hand-written configuration files, for older versions, and just after a removal. The
-//! definition is then chosen by a vote among the "copies": the settings that each host advertises for the overlay.
+//! The definition has two possible sources:
+//!
+//! - The *catalog* is the list of networks that all hosts replicate. If `network create` has written the overlay's
+//!   entry in the catalog, that entry is the definition.
+//! - Each host also advertises its own settings for the overlay, called its *copy*. If the catalog's entry may be
+//!   outdated, a vote among the copies chooses the definition. That happens if the entry stems from a hand-written
+//!   configuration file or from an older version of cnm, or if it says that the overlay was removed.
+//!
+//! Two copies *conflict* if they differ in a setting that forbids traffic between their containers, such as the VNI,
+//! the subnet or `internal`. Other differences are reported, but do not make ADD fail.
 //!
 //! For example, host A has created `shop` with the subnet 10.94.0.0/16. Host B then joins the cluster with its own
 //! `shop`, which has 10.20.0.0/16:
@@ -12,8 +19,8 @@
 //! 2. B's copy conflicts with the definition. ADD fails on B, and `cnm status` reports the difference on both hosts.
 //! 3. After `network rm shop` on B, `cnm connect` creates the network there from the definition.
 //!
-//! If A instead removes `shop` and creates it with other options, these replace the definition. A may do that because
-//! its earlier copy matched the definition (`may_replace`).
+//! A host may replace the definition only if its own copy did not conflict with the definition (`may_replace`). So A,
+//! unlike B, can change the definition by removing `shop` and creating it with other options.
 
 use std::cmp::Reverse;
 
@@ -26,16 +33,17 @@ use crate::problem::{Problem, network_problem};
 
 /// The cluster's definition of one overlay, and the hosts that have the overlay.
 pub(super) struct Decision<'a> {
-    /// `None` if the cluster has no overlay with this name.
+    /// The settings that are valid for the whole cluster. `None` if the cluster has no overlay with this name.
     pub(super) definition: Option<OverlayDefinition>,
     /// This host's settings for the overlay. `None` if this host does not have the overlay.
     pub(super) own: Option<HostDefinition<'a>>,
-    /// Each other host's settings for the overlay, even if the host is down. Omits hosts that must remove the overlay.
+    /// Each other host's settings for the overlay, even if the host is down. Omits a host that only has a leftover of
+    /// an overlay that the cluster has removed.
     pub(super) others: Vec<HostDefinition<'a>>,
-    /// Whether this host may change the cluster's settings for the overlay. It may if its own settings are compatible
-    /// with them, or were compatible when it removed the overlay.
+    /// Whether this host may replace `definition` with other settings. That requires that the host's previous settings
+    /// do not conflict with `definition`. If the host has removed the overlay, its settings before the removal count.
     pub(super) may_replace: bool,
-    /// The overlay's entry in the catalog, or an empty entry if the catalog has none.
+    /// The overlay's entry in the catalog (the list of networks that all hosts replicate). Empty if there is no entry.
     pub(super) entry: Entry,
 }
 
@@ -43,7 +51,9 @@ impl Members {
     /// Determines the cluster's definition of the overlay `name`.
     pub(super) fn decide(&self, name: &str) -> Decision<'_> {
         let entry = self.catalog.0.get(name).cloned().unwrap_or_default();
+        // Ignore a host's settings if they are a leftover of an overlay that the cluster has removed.
         let is_valid = |copy: &HostDefinition<'_>| !entry.removes(&copy.network, copy.id);
+        // Hosts that are down also count, with their last known settings.
         let down =
             self.known.iter().filter(|host| self.replicas.get(host.address).is_none_or(|up| up.record.id != host.id));
         let copies =
@@ -60,12 +70,17 @@ impl Members {
     }
 }
 
-/// Chooses an overlay's settings among the hosts' `copies` if the cluster's `entry` may be stale. Prefers, in order:
+/// Chooses an overlay's definition among `copies`, the settings that the individual hosts advertise. Used if `entry`,
+/// the overlay's entry in the cluster's list of networks, may be outdated.
 ///
-/// 1. A copy that agrees with `entry`, so that a new host cannot change the overlay. This needs the timestamp
-///    `entry.written`, which version 0.3.0 does not save.
-/// 2. The copy with the most votes. Each host that is known to still have the overlay votes for a compatible copy.
-/// 3. A copy that is internal, is encrypted, has a higher version, or is more complete.
+/// Each host that certainly still has the overlay has one vote. Copies that do not conflict with each other pool their
+/// votes. The winner is chosen by these criteria, in order:
+///
+/// 1. The copy does not conflict with `entry`. This keeps a new host from changing the overlay.
+/// 2. The copy has the most votes.
+/// 3. The copy is internal, is encrypted, has a higher `version`, or has more of its optional fields set.
+///
+/// If no host has a vote, the result is the definition in `entry`, or else the best copy by criterion 3.
 fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option<&'a OverlayDefinition> {
     copies.sort_by_key(|HostDefinition { network, .. }| {
         let completeness = [network.created.is_some(), network.creator.is_some(), network.options.is_some()];
@@ -82,6 +97,8 @@ fn vote<'a>(mut copies: Vec<&'a HostDefinition<'_>>, entry: &'a Entry) -> Option
 
     let in_catalog = entry.network.as_ref().or(entry.removal.as_ref().map(|removal| &removal.network));
     let winner = candidates.into_iter().min_by_key(|(network, votes)| {
+        // COMPAT(0.3.0): a catalog entry from that version lacks the timestamp `written`, and does not influence which
+        // copy wins.
         let matches_catalog =
             entry.written.is_some() && in_catalog.is_some_and(|in_catalog| in_catalog.conflict(network).is_none());
         Reverse((matches_catalog, *votes))
@@ -102,16 +119,22 @@ impl Decision<'_> {
         let mut agreeing_hosts =
             self.others.iter().filter(|copy| copy.exists() && copy.network.conflict(current).is_none());
         let blocking_host = if self.may_replace {
-            // Another host with the current settings blocks the change in these cases:
+            // This host wants to change the cluster's definition, and is entitled to. But a host that still uses the
+            // current definition blocks the change in each of these cases:
             // - The change turns off `internal` or `encrypted`.
-            // - That host runs containers (`links`), and the change would break the traffic between the hosts.
-            // - That host runs containers, and the request comes from an ADD (`request.claim`).
+            // - The other host runs containers (it has `links`), and the change would break the traffic between the two
+            //   hosts.
+            // - The other host runs containers, and this host is about to connect a container (`request.claim`).
             let containers_block_change = request.claim || new.link_conflict(current).is_some();
             agreeing_hosts
                 .find(|copy| new.lacks_protection_of(current) || (containers_block_change && copy.links.is_some()))
         } else {
             agreeing_hosts.next()
         };
+        // The settings differ from the definition, but are accepted if no other host blocks them and one of these
+        // holds:
+        // - This host may replace the definition.
+        // - The definition is only the result of a vote among the hosts.
         if blocking_host.is_none() && (self.may_replace || self.entry.authoritative().is_none()) {
             return Ok(());
         }
@@ -127,9 +150,12 @@ impl Decision<'_> {
         Some(network_problem(network.vni, &network.name, host, what, advice))
     }
 
-    /// Reports where this host's settings for the overlay differ from other hosts' settings or the cluster's settings.
+    /// Returns a problem for each other host whose settings for the overlay differ from this host's settings. If there
+    /// is no such host, compares this host's settings with the cluster's definition. Also reports if the cluster has
+    /// removed the overlay.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        // podman removes networks without notifying the agent, so count a podman network only while it has containers.
+        // Compare only hosts that certainly still have the overlay. podman removes networks without notifying the
+        // agent, so a network that podman has created is known to exist only while it has containers (`links`).
         let certainly_exists = |copy: &&HostDefinition<'_>| {
             copy.links.is_some() || (copy.exists() && !copy.is_down && copy.network.creator != Some(Creator::Podman))
         };
@@ -139,7 +165,8 @@ impl Decision<'_> {
         };
         let others = self.others.iter().filter(certainly_exists);
         let mut problems: Vec<Problem> = others.filter_map(|other| compare(own, other, current)).collect();
-        // New hosts get their settings from the cluster's catalog, so report even a harmless difference from it.
+        // New hosts create the overlay from the catalog, the replicated list of networks. So report every difference
+        // from the catalog's settings, even a difference that does not disturb the traffic.
         let from_catalog = self.entry.authoritative().and_then(|in_catalog| own.network.difference(in_catalog));
         if problems.is_empty()
             && let Some(difference) = own.network.conflict(current).or(from_catalog)
@@ -154,7 +181,8 @@ impl Decision<'_> {
 /// Takes the place of a host's name in a message if no reachable host has the cluster's definition.
 const CLUSTER: &str = "the cluster";
 
-/// Returns a problem if two hosts' settings for an overlay differ. `current` has the cluster-wide settings.
+/// Returns a problem if this host's settings for an overlay (`own`) differ from another host's. The cluster's
+/// definition, `current`, determines which of the two hosts is advised to correct its settings.
 fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &OverlayDefinition) -> Option<Problem> {
     let here = &own.network;
     let there = &other.network;
@@ -162,7 +190,10 @@ fn compare(own: &HostDefinition<'_>, other: &HostDefinition<'_>, current: &Overl
     let mtu = own.links.zip(other.links).and_then(|(here, there)| Difference::of_values("MTU", &here.mtu, &there.mtu));
     let difference = conflict.clone().or(mtu).or_else(|| here.difference(there))?;
 
-    // If only the MTUs differ, or hand-written files differ harmlessly, it is unknown which host is wrong.
+    // The wrong host is the host that differs from the cluster's definition. In two cases, that host cannot be
+    // identified:
+    // - Only the MTUs differ.
+    // - The difference does not disturb the traffic, and the definition stems from a hand-written configuration file.
     let wrong_host = if conflict.is_none() && (!current.is_from_command() || here.difference(there).is_none()) {
         "the host with the old value"
     } else if here.difference(current).is_some() {

@@ -1,4 +1,6 @@
-//! The kernel's notifications of changed links, addresses, forwarding and neighbour entries.
+//! Subscribes to the kernel's netlink notifications about links, addresses, forwarding (FDB) entries and neighbour
+//! entries, so that the agent notices when an overlay changes on this host. Filters out the notifications that would
+//! wake the agent needlessly.
 
 use std::io;
 
@@ -15,6 +17,7 @@ use crate::notifications::{NotificationSocket, Notifications, subscribe};
 
 /// The flag that the agent sets on the forwarding and neighbour entries for other hosts (`linux/neighbour.h`).
 const NTF_EXT_LEARNED: u32 = 0x10;
+/// The offset of `ndm_state` in `struct ndmsg`, the payload of a message about a forwarding or neighbour entry.
 const NDM_STATE_OFFSET: usize = 8;
 
 /// Subscribes to the changes of links, addresses and neighbours that can affect an overlay.
@@ -30,13 +33,14 @@ pub(crate) fn overlay_notifications(socket: impl NotificationSocket) -> Notifica
     Notifications::new(socket, is_relevant).with_urgent(has_new_address)
 }
 
-/// Returns a socket filter that drops the notifications about entries for other hosts. The agent writes these itself,
-/// and must not be woken for them.
+/// Returns a BPF socket filter that drops the notifications about the forwarding and neighbour entries of other hosts'
+/// containers. The agent writes these entries itself, so they must not wake it.
 fn without_remote_entries() -> [SockFilter; 7] {
-    /// The offsets of `nlmsg_type`, and of `ndm_flags` in the `ndmsg` that follows the 16-byte netlink header.
+    /// The offset of `nlmsg_type` in the netlink header.
     const KIND: u32 = 4;
+    /// The offset of `ndm_flags`, which is in the `ndmsg` after the 16-byte netlink header.
     const FLAGS: u32 = 16 + 10;
-    // `jt` and `jf` are the numbers of instructions that are skipped if a comparison is true and false.
+    // A jump skips `jt` instructions if its comparison is true, and `jf` instructions if it is false.
     let instruction = |code: u32, k: u32, jt, jf| SockFilter::new(code as u16, jt, jf, k);
     // BPF loads values in network byte order, but netlink uses host byte order. So convert the constant with `to_be`.
     let is_kind = |kind: u16, jt, jf| instruction(BPF_JMP | BPF_JEQ, kind.to_be().into(), jt, jf);

@@ -1,4 +1,11 @@
-//! Finds the overlays of this host, and reads their endpoints.
+//! Finds this host's overlays in the kernel's tables, and reads their endpoints: the local containers and the gateway.
+//!
+//! An overlay consists of a bridge whose ports are a VXLAN device and the containers' veths. For each container, ADD
+//! writes its name and addresses into the veth's alias, and adds static forwarding (FDB) and neighbour entries to the
+//! bridge.
+//!
+//! Only overlays with a *control plane* are of interest. In those, a daemon (this agent, or a BGP daemon) writes the
+//! entries for the containers of other hosts.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
@@ -10,6 +17,7 @@ use model::{Flood, Link, LinkKind, Mac, Owner, OwnerTag, RoutingRule, Vxlan, net
 use crate::host::is_wireguard_address;
 use crate::networks::{Endpoint, LinkSettings, LocalNetwork};
 
+/// A snapshot of the host's links, addresses, forwarding and neighbour entries, and routing rules.
 #[derive(Debug)]
 pub(super) struct Tables {
     pub(super) links: Vec<Link>,
@@ -33,8 +41,8 @@ pub(super) struct ContainerPort<'a> {
     pub(super) addresses: Vec<IpNet>,
 }
 
-/// The links and table entries of an overlay that relies on a control plane (this agent, or a BGP daemon) to learn its
-/// remote containers.
+/// An overlay on this host: its links, and their forwarding and neighbour entries. A control plane (this agent, or a
+/// BGP daemon) writes the entries for the containers of other hosts.
 #[derive(Debug)]
 pub(super) struct Overlay<'a> {
     pub(super) name: &'a str,
@@ -51,20 +59,21 @@ pub(super) struct Overlay<'a> {
     is_internal: bool,
 }
 
-/// Returns the VXLAN settings of a link, if cnm has created the link for an overlay with a control plane.
+/// Returns `device` and its VXLAN settings, if it is cnm's VXLAN device for an overlay with a control plane. In such an
+/// overlay, a daemon (this agent, or a BGP daemon) writes the entries for the containers of other hosts.
 pub(super) fn control_plane_overlay(device: &Link) -> Option<(&Link, Vxlan)> {
     let LinkKind::Vxlan(vxlan) = device.kind else { return None };
     // cnm writes the network's name into the alias of each VXLAN device that it creates.
     Owner::network_of_alias(&device.alias)?;
-    // Recognise an overlay with a control plane by its VXLAN device: `learning` is off, `local` is set, and the bridge
-    // port floods broadcasts and multicasts. By contrast, a static list of hosts turns `learning` on, and a static list
-    // of containers turns flooding off.
+    // Only an overlay with a control plane has this combination: `learning` is off, `local` is set, and the bridge
+    // floods broadcasts and multicasts to the device. If an overlay's configuration lists the other hosts instead,
+    // `learning` is on. If the configuration lists all containers, flooding is off.
     let floods = device.port.is_some_and(|flags| flags.flood == Flood::Multicast);
     (!vxlan.learning && floods && !vxlan.local.is_unspecified()).then_some((device, vxlan))
 }
 
 impl Tables {
-    /// Returns the overlays of this host whose endpoints a control plane distributes.
+    /// Returns this host's overlays that have a control plane: this agent, or a BGP daemon.
     pub(super) fn overlays(&self) -> Vec<Overlay<'_>> {
         self.links.iter().filter_map(|device| self.overlay(device)).collect()
     }
@@ -78,8 +87,9 @@ impl Tables {
         let links: HashSet<u32> = members.clone().chain([bridge]).map(|link| link.index).collect();
         let entries = self.entries.iter().filter(|entry| links.contains(&entry.link)).collect();
 
-        // Select the bridge ports in the network's link group. This skips containers that are being deleted, because
-        // DEL first moves their link to another group.
+        // ADD puts each container's veth into a link group (`IFLA_GROUP`) that is derived from the network's name.
+        // Selecting that group skips containers that are being deleted, because DEL first moves their veth to another
+        // group.
         let containers = members.filter(|port| port.group == network_group(name));
         let ports = containers
             .map(|link| (link.index, ContainerPort { link, addresses: OwnerTag::addresses(&link.alias) }))
@@ -133,8 +143,10 @@ impl Overlay<'_> {
         })
     }
 
-    /// Returns the containers and the gateway of this host. Finds a container's IP addresses by looking up its MAC
-    /// address in the static neighbour entries that no control plane has written.
+    /// Returns the containers and the gateway of this host, by MAC address.
+    ///
+    /// A container's IP addresses come from the static neighbour entries that ADD has written for its MAC address.
+    /// Entries with the flag `extern_learn` are skipped: a control plane has written them for other hosts' containers.
     fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
         let mut endpoints: BTreeMap<Mac, Endpoint> = self
             .static_ports()

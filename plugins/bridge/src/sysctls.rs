@@ -1,13 +1,14 @@
-//! Sysctls of a bridge network.
+//! The IPv6 sysctls for a bridge network's interfaces: the host's gateway interface, and each container's interface.
 
 use model::Resource;
 use model::interface::{Dad, sandbox_sysctl};
 
-/// Returns the initial sysctls for the host link that carries the gateway address, usually the bridge.
+/// Returns the sysctls to set when the host link with the gateway address, usually the bridge, is created.
 ///
-/// The host ignores IPv6 router advertisements on this link, because a container could send some and redirect the
-/// host's traffic (CVE-2020-10749). Duplicate address detection is off by default: the host needs its link-local
-/// address for neighbour discovery, so the detection would delay the first connections by a second.
+/// - The host ignores IPv6 router advertisements on this link. Otherwise a container could send some and redirect the
+///   host's traffic (CVE-2020-10749).
+/// - Duplicate address detection is off unless `dad` enables it. While the detection runs, the host cannot use its
+///   link-local address, which it needs for neighbour discovery. That would delay the first connections by a second.
 pub(crate) fn gateway_sysctls(link: &str, dad: Dad) -> Vec<(String, String)> {
     let sysctl = |name: &str| (format!("net/ipv6/conf/{link}/{name}"), "0".to_owned());
     if dad == Dad::Enabled { vec![sysctl("accept_ra")] } else { vec![sysctl("accept_ra"), sysctl("accept_dad")] }

@@ -2,8 +2,11 @@
 //! has.
 //!
 //! A *host subnet* is a range of the overlay's subnet from which only one host assigns container addresses. The agent
-//! *claims* it by announcing to the other hosts that this host has reserved it. Without an agent, the host subnet is
-//! derived from the *tunnel address*, at which this host receives VXLAN packets.
+//! *claims* it by announcing to the other hosts that this host has reserved it. The agent also saves the claim in a
+//! state file, which the plugin reads while the agent is stopped.
+//!
+//! If the agent has never run, the plugin derives the host subnet from the *tunnel address*, at which this host
+//! receives VXLAN packets. For example, the host 192.0.2.7 takes 10.94.7.0/24 out of 10.94.0.0/16.
 
 use std::io;
 use std::net::IpAddr;
@@ -25,7 +28,7 @@ const START_AGENT: &str = "start the agent: systemctl start overlay-agent; `cnm 
 /// This host's settings of an overlay, which `overlay-agent` is asked to compare with the other hosts' settings.
 pub(crate) struct LocalSettings<'a> {
     pub(crate) vxlan: &'a Vxlan,
-    /// How the tunnel address was chosen: by default, from a configured interface, or as a fixed address.
+    /// How the VXLAN device's local address was chosen: automatically, from a configured interface, or explicitly.
     pub(crate) local_source: LocalSource,
     pub(crate) mtu: u32,
     pub(crate) encrypted: bool,
@@ -35,24 +38,24 @@ pub(crate) struct LocalSettings<'a> {
     pub(crate) subnets: Option<&'a Subnets>,
 }
 
-/// The response of `overlay-agent` to the request to check a network. If the agent does not run, the plugin fills in
-/// the fields from the agent's state file.
+/// What `overlay-agent` returns after it has accepted this host's settings for an overlay ([`LocalSettings::ask`]). If
+/// the agent does not run, the plugin fills in the fields from the agent's state file.
 pub(crate) struct Response {
-    /// Whether the agent is from an earlier release, which lists the allowed VXLAN senders in nftables sets that this
-    /// plugin's rules do not read.
+    /// COMPAT(0.1.0-beta): whether the agent is from an earlier release, which lists the allowed VXLAN senders in
+    /// nftables sets that this plugin's rules do not read.
     pub(crate) has_old_firewall_layout: bool,
-    /// The host subnets that the agent has claimed for this host's containers.
+    /// The address ranges (host subnets) that the agent has reserved for this host's containers.
     ///
-    /// `None` if no subnet is divided between the hosts. Also `None` if the agent has never run; the plugin then
-    /// derives the host subnets from the tunnel address.
+    /// `None` if the configuration does not ask for a subnet to be divided among the hosts. Also `None` if the agent
+    /// has never run; the plugin then derives the ranges from this host's tunnel address.
     ///
     /// COMPAT(0.1.0-beta): an agent of that release claims no host subnets, so the field is `None`.
     pub(crate) host_subnets: Option<HostSubnets>,
 }
 
 impl LocalSettings<'_> {
-    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the host subnets for
-    /// this host's containers.
+    /// Asks `overlay-agent` to check the network for conflicts with other hosts, and to return the address ranges for
+    /// this host's containers (its host subnets).
     ///
     /// If the agent is stopped:
     ///
@@ -118,11 +121,11 @@ impl LocalSettings<'_> {
         }))
     }
 
-    /// Returns whether this host has no container in the network, and its tunnel address differs from the address in
-    /// `saved`, the content of the agent's state file.
+    /// Returns whether this host has moved to another tunnel address since the agent wrote `saved`, the content of its
+    /// state file. Always false while the host has a container in the network.
     ///
-    /// The host may have been offline while it moved to the new address. Another host may then have taken over its host
-    /// subnets.
+    /// After a move, the address ranges in `saved` are unsafe to use. The host may have been offline during the move,
+    /// and another host may have taken the ranges over.
     fn has_moved(&self, context: &Context<'_>, saved: &str) -> bool {
         // The VXLAN device exists as long as the host has a container in the network.
         let device = LinkName::Name(format!("vx{}", self.vxlan.vni));
@@ -130,17 +133,21 @@ impl LocalSettings<'_> {
             && matches!(context.host.link(&device), Ok(None))
     }
 
-    /// Reads the claimed host subnets from the agent's state file, for use while the agent is stopped.
-    /// `None` tells the caller to derive the host subnets from this host's tunnel address.
+    /// Reads the address ranges that are reserved for this host's containers (its host subnets) from the agent's state
+    /// file. Used while the agent is stopped.
+    ///
+    /// `None` means that no reservation applies. The caller then uses the configured ranges, or computes ranges from
+    /// this host's tunnel address.
     ///
     /// # Errors
-    /// If this host has not claimed a host subnet yet, or another host may have taken that subnet over.
+    /// If this host needs a reservation but has none yet, or if another host may have taken its ranges over.
     fn read_saved_host_subnets(&self, request: &Request, context: &Context<'_>) -> Result<Option<HostSubnets>, Error> {
         let divided = self.divided();
         let file = read_state_file(context, &format!("{}.json", self.vxlan.vni));
         if divided.is_empty() {
-            // The configuration fixes the host subnets, so none has to be claimed. Still read the agent's
-            // state file for the gateway's MAC address, which must not change because the other hosts know it.
+            // The configuration states this host's address ranges explicitly, so they need no reservation. Still read
+            // the agent's state file, because it has the gateway's MAC address. The other hosts know that MAC address,
+            // so it must not change.
             return Ok(file.and_then(|(_, content)| parse_saved_host_subnets(&content).ok()?));
         }
 
@@ -153,8 +160,8 @@ impl LocalSettings<'_> {
                 return Ok(Some(saved));
             }
         } else if upgrade::uses_unclaimed_subnets(context, self.vxlan, divided) {
-            // COMPAT(0.1.0-beta): the bridge already uses the host subnets that 0.1.0-beta has derived from the tunnel
-            // address. They need no claim, because the other hosts treat them as taken.
+            // COMPAT(0.1.0-beta): that release derived the host's address ranges from its tunnel address, and saved no
+            // reservation. The bridge still uses these ranges. Keep them: the other hosts treat them as taken.
             return Ok(None);
         }
 
@@ -163,8 +170,8 @@ impl LocalSettings<'_> {
             Command::Status => Code::NotAvailable,
             Command::Check | Command::Del | Command::Gc | Command::Version => return Ok(None),
         };
-        // The agent saves this host's id in the state file `id`, so a missing file means that the agent has never run
-        // here. Return `None`, so that the host subnet is derived from the tunnel address.
+        // A host on which the agent has never run gets no error: `None` makes the caller derive the address ranges from
+        // the tunnel address. Such a host lacks the state file `id`, in which the agent saves the host's id.
         if read_state_file(context, "id").is_none() {
             return Ok(None);
         }
@@ -175,8 +182,8 @@ impl LocalSettings<'_> {
     }
 }
 
-/// Returns the tunnel address that the agent chooses for a network. If the agent does not run, returns the address that
-/// it saved last.
+/// Asks the agent which local address the VXLAN device of the network `vni` should get. If the agent does not run,
+/// returns the address from the agent's state file for that network.
 pub(crate) fn tunnel_address(context: &Context<'_>, vni: u32) -> Option<IpAddr> {
     if let Ok(line) = send(context, &AgentRequest::Tunnel { vni }) {
         return Node::root(&Json::parse(line.as_bytes()).ok()?).ip("address").ok()?;
@@ -208,8 +215,8 @@ fn read_state_file(context: &Context<'_>, name: &str) -> Option<(PathBuf, String
     })
 }
 
-/// Returns the claimed host subnets from the agent's state file for a network. `None` if the file has no
-/// host subnets, or the claim has expired.
+/// Parses the address ranges that are reserved for this host from `content`, the agent's state file for a network.
+/// Returns `None` if the file has no ranges, or if their reservation has expired.
 fn parse_saved_host_subnets(content: &str) -> Result<Option<HostSubnets>, Error> {
     let json = Json::parse(content.as_bytes())?;
     let saved = Node::root(&json);
@@ -219,7 +226,7 @@ fn parse_saved_host_subnets(content: &str) -> Result<Option<HostSubnets>, Error>
     Ok(if is_valid { host_subnets } else { None })
 }
 
-/// Parses the claimed host subnets and gateways from the agent's response or state file.
+/// Parses this host's reserved address ranges (host subnets) and gateways from the agent's response or state file.
 fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error> {
     let Some(host) = response.object("hostParts")? else { return Ok(None) };
     Ok(Some(HostSubnets {
@@ -230,8 +237,8 @@ fn parse_host_subnets(response: &Node<'_>) -> Result<Option<HostSubnets>, Error>
     }))
 }
 
-/// Reports that the agent does not answer. `cnm status` gets an error. ADD only prints a warning to stderr, for the
-/// runtime's log.
+/// Reports that the agent does not answer. STATUS fails if `cnm status` has called it. ADD succeeds, and prints a
+/// warning to stderr for the runtime's log. All other calls ignore the problem.
 fn report_missing_agent(request: &Request, context: &Context<'_>, reason: &str) -> Result<(), Error> {
     match request.command {
         Command::Status if request.asks_for_all_problems() => {

@@ -1,7 +1,9 @@
-//! Settings of a link and sysctls of the sandbox, for the plugin `tuning`.
+//! Applies, checks and undoes the changes of the plugin `tuning`: sysctls in the container, and settings of the
+//! container's link, such as the MTU.
 //!
-//! The previous settings are saved in a file before the first change. A second ADD adds to the file and replaces
-//! nothing in it, so DEL restores the settings from before the first ADD, also after a SIGKILL.
+//! Before ADD changes the link, it saves the link's original settings in a state file, from which DEL restores them.
+//! ADD may run twice, for example if the first ADD was killed. The second ADD never overwrites a saved value, because
+//! the link may already have the changed value. Sysctls are not restored.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -43,14 +45,15 @@ pub(super) fn apply(session: &mut Session<'_>, tuning: &Tuning) -> Result<(), Er
     Ok(kernel.apply(Netns::Sandbox, &changes).into_iter().collect::<Result<(), _>>()?)
 }
 
-/// Saves the settings of `link` that will change, unless the file has them already.
+/// Saves the original values of the settings that ADD will change on `link`, so that DEL can restore them. Values that
+/// an earlier ADD has written to the attachment's state file stay as they are.
 fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Error> {
     let directory = &tuning.directory;
     let name = SavedAttributes::file_name(&tuning.owner);
     let text = kernel.state_files().read(directory, &name)?;
     // A file that cannot be parsed is replaced.
     let saved = text.as_deref().and_then(|text| SavedAttributes::parse(text).ok()).unwrap_or_default();
-    // Keep the saved values, and add the link's current value for each other configured setting.
+    // For each configured setting that has no saved value yet, save the link's current value.
     let attributes = saved.attributes.or(&tuning.attributes.current_values(link));
     let new = SavedAttributes { tag: Some(tuning.owner.tag()), attributes }.to_json();
     if text.as_deref() == Some(new.as_str()) {
@@ -59,10 +62,11 @@ fn save(kernel: &mut dyn Kernel, tuning: &Tuning, link: &Link) -> Result<(), Err
     kernel.state_files().write(directory, &name, &new).map_err(|error| Error::new(Code::Io, error.to_string()))
 }
 
-/// Restores the saved settings and deletes the file.
+/// DEL: restores the link's original settings from the attachment's state file, and deletes that file. If the kernel
+/// refuses a change, the file stays for the next DEL.
 ///
-/// It never fails, as in the reference plugin: after an error, the runtime would skip the DEL of the remaining plugins.
-/// If the kernel refuses a change, the file stays for the next DEL.
+/// Like the reference plugin, this function reports no errors. After an error, the runtime would skip the DEL of the
+/// remaining plugins.
 pub(crate) fn restore(kernel: &mut dyn Kernel, owner: &Owner, directory: &str) {
     let name = SavedAttributes::file_name(owner);
     let Ok(Some(text)) = kernel.state_files().read(directory, &name) else { return };

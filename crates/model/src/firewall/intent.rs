@@ -7,10 +7,11 @@ use ipnet::IpNet;
 
 use crate::{Backend, Family, Forwarding, Mac, Publication};
 
-/// A firewall behaviour that a plugin asks for, such as masquerading. The backend turns it into rules.
+/// A firewall behaviour that a plugin asks for, such as masquerading. A firewall backend (nftables or iptables) turns
+/// it into rules.
 ///
-/// A *shared* intent has rules for the whole network: the first endpoint creates them, and they are deleted with the
-/// last one.
+/// The rules of many intents are *shared* by all endpoints of a network. The first endpoint creates such rules, and
+/// they are deleted with the last endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Intent {
     /// Source NAT: packets from an endpoint to destinations outside of its subnet get the host's address. Multicasts
@@ -41,7 +42,8 @@ pub enum Intent {
     /// If the kernel has nftables for bridges, drops the IPv6 router advertisements that containers send. One rule
     /// covers the bridge ports of all cnm networks, and is never deleted.
     DropRouterAdvertisements,
-    /// Restricts what is forwarded from and to a network. The rules exist once per network, and always use nftables.
+    /// Restricts what is forwarded from and to a network. The rules always use nftables, and the network's endpoints
+    /// share them.
     Isolate {
         /// Name of the bridge.
         device: String,
@@ -51,13 +53,13 @@ pub enum Intent {
         isolated: bool,
     },
     /// Drops packets that the host would forward from this overlay's bridge to another overlay's bridge. Every overlay
-    /// requests these rules. They exist once per network, and always use nftables.
+    /// has this intent. The rules always use nftables, and the network's endpoints share them.
     SeparateOverlays {
         /// Name of the bridge.
         device: String,
     },
-    /// Limits the connections that the endpoints of a subnet accept from outside of their network (Docker's gateway
-    /// modes). The rules exist once per network, and always use nftables.
+    /// Limits which connections from outside the network may reach its endpoints (Docker's gateway modes). The rules
+    /// always use nftables, and the network's endpoints share them.
     Inbound {
         /// Name of the bridge.
         device: String,
@@ -65,14 +67,16 @@ pub enum Intent {
         address: IpNet,
         /// Which connections are accepted.
         mode: Inbound,
-        /// The trusted host interfaces, for the mode [`Inbound::HostPorts`]. Clients behind these interfaces may also
-        /// reach a published port directly at the container's address.
+        /// The host interfaces listed in the key `trustedInterfaces`. In the mode [`Inbound::HostPorts`], clients
+        /// normally reach a published port only at the host's address. Clients behind these interfaces may also reach
+        /// it at the container's address.
         trusted: Vec<String>,
     },
-    /// Accepts the packets that an overlay's routing mesh forwards to containers on other hosts, and the replies.
+    /// Accepts the traffic of an overlay's routing mesh, in which every host publishes the ports of all containers.
     ///
-    /// The host sends these packets to [`ingress_addresses`](crate::ingress_addresses), each of which stands for a
-    /// remote container. The rules exist once per network, and always use nftables.
+    /// To forward a connection to a container on another host, this host DNATs it to a stand-in address for that
+    /// container (from [`ingress_addresses`](crate::ingress_addresses)). The rules accept the packets to these
+    /// addresses, and the replies. They always use nftables, and the network's endpoints share them.
     Ingress {
         /// Name of the bridge.
         device: String,
@@ -81,8 +85,8 @@ pub enum Intent {
     },
     /// Accepts VXLAN packets for an overlay only from its other hosts.
     ///
-    /// Without these rules, any machine that can reach this host could send frames into the overlay. The rules exist
-    /// once per network, and always use nftables.
+    /// Without these rules, any machine that can reach this host could send frames into the overlay. The rules always
+    /// use nftables, and the network's endpoints share them.
     Vxlan {
         /// UDP port.
         port: u16,
@@ -94,15 +98,19 @@ pub enum Intent {
     /// The rules of the `firewall` plugin. They accept a container's forwarded packets that the host's firewall would
     /// drop by default, and drop the packets that the key `ingressPolicy` forbids.
     ///
-    /// [`Forwarding::shared`] says whether the whole network shares the rules.
+    /// The accept rules cover either this container's addresses or the network's whole subnets
+    /// ([`Forwarding::shared`]).
     Forward(Forwarding),
-    /// Lets the traffic of a routed subnet pass other programs' default-drop chains: packets from the subnet, replies
-    /// to them, and connections that the host redirects (DNAT) to the subnet.
+    /// Accepts the traffic of a routed subnet in other programs' firewall chains that drop packets by default. Explicit
+    /// drop rules in those chains still apply.
     ///
-    /// Explicit drop rules still apply. The rules exist once per network, and always use nftables.
+    /// This covers packets from the subnet, the replies to them, and connections that the host redirects (DNAT) to the
+    /// subnet. The rules always use nftables, and the network's endpoints share them.
     AcceptRouted(IpNet),
-    /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT). A port that another
-    /// container has published is an error, unless `Publication::may_wait` allows it.
+    /// Publishes ports: packets to ports of the host are sent to the endpoint (destination NAT).
+    ///
+    /// ADD fails if another container has already published one of the host ports. With `Publication::may_wait`, ADD
+    /// succeeds instead, and the endpoint takes the port over when the other container is deleted.
     Publish(Publication),
 }
 
@@ -135,19 +143,22 @@ impl Intent {
 /// accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Inbound {
-    /// Connections to published ports of the host (Docker: `nat`).
+    /// Accepts only connections to a published port at the host's address (Docker's mode `nat`).
     HostPorts,
-    /// Connections to published ports, at the host's address or the endpoint's own, and ICMP (Docker: `routed`).
+    /// Accepts ICMP and connections to published ports (Docker's mode `routed`). A client may connect to the host's
+    /// address, or directly to the endpoint's address.
     PublishedPorts,
-    /// All connections (Docker: `nat-unprotected`).
+    /// Accepts all connections (Docker's mode `nat-unprotected`).
     Everything,
 }
 
 /// The hosts whose VXLAN packets are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VxlanSenders {
-    /// Accepts VXLAN packets only from the listed hosts. Their packets must enter by `device`, or by the interface of
-    /// the route to the sender.
+    /// Accepts VXLAN packets only from the listed hosts.
+    ///
+    /// A packet must also arrive on the interface through which this host routes to the sender (reverse path check).
+    /// IPv6 packets that arrive on `device` are exempt from that check.
     Hosts {
         /// The other hosts of the overlay.
         hosts: Vec<IpAddr>,

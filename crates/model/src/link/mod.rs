@@ -57,7 +57,8 @@ pub struct LinkSpec {
 }
 
 impl LinkSpec {
-    /// Returns a link of the host of this name and kind, with the kernel's defaults for everything else.
+    /// Describes a link in the host's network namespace. All settings except `name` and `kind` are the kernel's
+    /// defaults.
     #[must_use]
     pub fn new(name: impl Into<String>, kind: LinkKind) -> Self {
         Self { name: name.into(), kind, ..Self::default() }

@@ -1,4 +1,5 @@
-//! Replicates the records of all hosts with the gossip library chitchat.
+//! Exchanges the hosts' state, such as their networks and containers, between the agents. The gossip library chitchat
+//! replicates that state as key-value pairs.
 
 pub(super) mod endpoint_entries;
 pub(super) mod instance;

@@ -1,4 +1,8 @@
-//! The timers that decide when the agent reads the other hosts' gossip state, and when it sends its own changes.
+//! The timers that decide when the agent reads and writes the gossip state: the key-value pairs in which each host
+//! advertises itself, its networks and its containers.
+//!
+//! A *write* updates this host's pairs, and sends the changes to the other hosts. Writes are spaced out, so that one
+//! message carries several changes. Only a container's new address is sent almost at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,32 +14,34 @@ use crate::clock::ticks;
 
 /// How often the heartbeats of all hosts are checked.
 pub(in crate::cluster) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the live hosts' records are copied to the list of known hosts, which remembers hosts while they are down.
+/// How often the data that the live hosts advertise is copied to the list of known hosts. That list remembers a host
+/// while it is down.
 pub(in crate::cluster) const REMEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two writes. A write sends this host's changes to the other hosts in a gossip message.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum pause before a gossip message that announces a new container address. The pause is short, because the
 /// container's packets get no answer until the other hosts know the address.
 const ADDRESS_INTERVAL: Duration = Duration::from_millis(2);
-/// How long a write is delayed after a container has changed. In this time, chained CNI plugins add the container's
-/// names and ports, so that one write can carry all these changes.
+/// How long the agent waits after a container has changed, before it sends the change to the other hosts. In this time,
+/// chained CNI plugins add the container's names and ports, so that one message can carry all these changes.
 pub(in crate::cluster) const CHAINED_PLUGINS_DELAY: Duration = Duration::from_millis(20);
 
+/// The times at which the agent next reads what the other hosts advertise, and sends its own changes.
 pub(in crate::cluster) struct Schedule {
     /// Notified to make [`Schedule::wait`] return early.
     pub(in crate::cluster) wake: Arc<Notify>,
     ticks: Interval,
-    /// The time at which the states of all hosts were last read. `None`: they must be read now.
+    /// When the agent last read everything that the hosts advertise by gossip. `None` requests an immediate read.
     pub(in crate::cluster) last_full_read: Option<Instant>,
     /// The time at which the list of known hosts was last updated. `None`: it must be updated now.
     pub(in crate::cluster) last_known_hosts_update: Option<Instant>,
-    /// The time at which hosts that are not alive were last contacted.
+    /// When the agent last checked whether to contact known hosts whose heartbeats have stopped.
     pub(in crate::cluster) last_reconnect: Instant,
     /// Whether this host has changes that it has not yet sent to the other hosts.
     pub(in crate::cluster) needs_write: bool,
     next_write: Instant,
     last_write: Instant,
-    /// Whether the next write advertises a new container address.
+    /// Whether the unsent changes include a container's new address.
     is_urgent: bool,
 }
 
@@ -56,7 +62,8 @@ impl Schedule {
         }
     }
 
-    /// Waits for the next timer or for `wake`, unless the hosts' states must be read at once. Cancel safe.
+    /// Waits until the next heartbeat check is due, unsent changes are due to be sent, or `wake` is notified. Returns
+    /// at once if `last_full_read` is `None`. Cancel safe.
     pub(in crate::cluster) async fn wait(&mut self) {
         if self.last_full_read.is_some() {
             tokio::select! {
@@ -72,14 +79,15 @@ impl Schedule {
         self.wake.notify_one();
     }
 
-    /// Delays the next write so that chained plugins can finish, unless other changes are waiting to be sent.
+    /// Postpones sending this host's changes, so that the message can include the names and ports that chained CNI
+    /// plugins are about to add to a container. Does nothing if earlier changes are already waiting to be sent.
     pub(in crate::cluster) fn wait_for_chained_plugins(&mut self) {
         if !self.needs_write {
             self.next_write = self.next_write.max(Instant::now() + CHAINED_PLUGINS_DELAY);
         }
     }
 
-    /// Brings the next write forward without waiting for chained plugins, because a container has a new address.
+    /// Schedules this host's changes to be sent as early as possible, because they include a container's new address.
     pub(in crate::cluster) fn expedite_write(&mut self) {
         self.is_urgent = true;
         self.next_write = self.next_write.min(self.last_write + ADDRESS_INTERVAL);
@@ -89,10 +97,10 @@ impl Schedule {
         self.needs_write && self.next_write <= Instant::now()
     }
 
-    /// Records that a write begins now, and sets the earliest time of the next write.
+    /// Records that this host is sending its changes, and sets the earliest time at which it may send again.
     pub(in crate::cluster) fn begin_write_interval(&mut self) {
-        // An urgent write announces a new container's address. The container's names and ports will follow in a moment,
-        // so shorten the pause before the next write.
+        // If this message announces a new container's address, the container's names and ports will follow in a moment.
+        // So shorten the pause before the next message.
         let interval = if std::mem::take(&mut self.is_urgent) { CHAINED_PLUGINS_DELAY } else { WRITE_INTERVAL };
         self.last_write = Instant::now();
         self.next_write = self.last_write + interval;

@@ -1,10 +1,14 @@
-//! Computes this host's range of ingress addresses.
+//! Computes a host's range of ingress addresses, for the routing mesh.
 //!
-//! An *ingress address* is a host's own alias for a remote container. The host DNATs load-balanced connections to the
-//! alias. Replies come from the alias, so its range shows which host must undo the DNAT, and no SNAT is needed.
+//! In the routing mesh, a host forwards connections for a published port to containers on other hosts. The replies must
+//! return through the forwarding host, which has to undo its DNAT. To achieve that without SNAT, the forwarding host
+//! DNATs each connection to an *ingress address*: a stand-in for the container, from a range that only this host uses.
+//! The replies have the ingress address as their source, so the container's host can tell where to send them.
 //!
-//! The ranges of two hosts must not overlap. Each host already has a unique host subnet (its part of the overlay's
-//! subnet), so the range is derived from the host subnet's index: 7 for 10.94.7.0/24 in 10.94.0.0/16.
+//! The ranges of two hosts must not overlap. Each host already has a unique *host subnet*, from which it assigns
+//! addresses to its containers. So 240.0.0.0/4 is divided in the same way as the overlay's subnet. For example,
+//! 10.94.7.0/24 has the *index* 7 among the 256 host subnets of 10.94.0.0/16. Its host gets 240.112.0.0/12, which has
+//! the index 7 among the 256 ranges in 240.0.0.0/4.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,31 +17,39 @@ use model::{Family, ingress_addresses};
 
 use crate::cluster::records::Claim;
 
-/// The maximum number of bits in an ingress address that identify the host. At least 8 bits remain for the containers.
+/// The maximum number of bits that identify the host in an ingress address (a host's stand-in address for a remote
+/// container). The prefix 240.0.0.0/4 takes 4 bits, so at least 8 bits remain to identify the container.
 const MAX_INDEX_BITS: u8 = 20;
 
-/// Returns a host's range of IPv4 ingress addresses in a network, or `None` if the network lacks `ingress`, or the host
-/// has no host subnet.
+/// Returns the IPv4 range from which the host that made `claim` takes its stand-in addresses for remote containers
+/// (ingress addresses). Returns `None` in these cases:
+///
+/// - The network's option `ingress` is off.
+/// - The host has no host subnet, from which the range is derived.
+/// - The network has too many host subnets (`MAX_INDEX_BITS`).
 pub(in crate::cluster) fn ingress_subnet(claim: &Claim) -> Option<Ipv4Net> {
     if !claim.network.ingress {
         return None;
     }
 
-    // A network can have several subnets, and all hosts must derive their range from the same one. Take the subnet with
-    // the fewest host subnets: it needs the fewest bits to identify a host, which leaves the most for containers.
+    // A network can have several subnets, for example one for IPv4 and one for IPv6. All hosts must derive their
+    // ingress range from the same subnet. Choose the subnet that is divided into the fewest host subnets. It needs the
+    // fewest bits to identify a host, which leaves the most bits for containers.
     let divided = claim.network.host_prefixes.iter();
     let divided = divided.map(|(subnet, prefix)| (prefix.saturating_sub(subnet.prefix_len()), *subnet));
     let (index_bits, subnet) = divided.min().filter(|(index_bits, _)| *index_bits <= MAX_INDEX_BITS)?;
     let host_subnet = claim.subnets_in_use().into_iter().find(|host_subnet| subnet.contains(host_subnet))?;
 
     let IpNet::V4(range) = ingress_addresses(Family::V4) else { return None };
-    // An ingress address consists of the fixed prefix `range`, the host subnet's index, and the container's index.
+    // The host's range is the prefix 240.0.0.0/4, followed by the `index_bits` bits that distinguish its host subnet
+    // from the other host subnets. The remaining bits of an address identify a container.
     let length = range.prefix_len() + index_bits;
     let index = prefix_bits(host_subnet) & ((1 << index_bits) - 1);
     Ipv4Net::new(Ipv4Addr::from_bits(range.network().to_bits() | index << (32 - length)), length).ok()
 }
 
-/// Returns the bits of a subnet's prefix as a number, truncated to the last 32 bits. 10.94.7.0/24 gives 0x0a5e07.
+/// Returns a subnet's address without its host bits, as a number: 10.94.7.0/24 gives 0x0a5e07. If an IPv6 prefix is
+/// longer than 32 bits, returns its last 32 bits.
 fn prefix_bits(subnet: IpNet) -> u32 {
     let address = match subnet.network() {
         IpAddr::V4(address) => address.to_bits().into(),

@@ -12,8 +12,11 @@ use model::{Change, FdbEntry, LinkName, Netns};
 use crate::errors::{apply_all, drift, missing};
 use crate::session::Session;
 
-/// Sets FDB entries of a host link. Existing entries are set again, which is cheaper than listing them.
-/// With `floods_only_to_listed`, also deletes the flood entries that are not in `entries`.
+/// Adds the FDB `entries` to the host's interface `link`. Existing entries are simply written again, which is cheaper
+/// than listing them first.
+///
+/// With `floods_only_to_listed`, a VXLAN device must flood only to the remote hosts in `entries`. Its other flood
+/// entries (entries with the all-zero MAC address) are deleted.
 pub(crate) fn ensure(
     session: &mut Session<'_>,
     link: &str,
@@ -30,7 +33,8 @@ pub(crate) fn ensure(
     Ok(())
 }
 
-/// Deletes entries that flood to hosts which the configuration no longer names.
+/// Stops the VXLAN device `index` from flooding to hosts that were removed from the configuration. Deletes each flood
+/// entry (an FDB entry with the all-zero MAC address) that is not in `wanted`.
 fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]) -> Result<(), Error> {
     for entry in session.kernel.fdb(Netns::Host, index)? {
         if entry.floods_to().is_none() || wanted.contains(&entry) {
@@ -41,6 +45,8 @@ fn delete_other_hosts(session: &mut Session<'_>, index: u32, wanted: &[FdbEntry]
     Ok(())
 }
 
+/// Fails if the host's interface `link` lacks one of the FDB `entries`. With `floods_only_to_listed`, also fails if the
+/// interface floods to a remote host that is not in `entries`.
 pub(crate) fn check(
     session: &mut Session<'_>,
     link: &str,

@@ -1,7 +1,14 @@
 //! STATUS: checks whether the host has what ADD will need, without creating anything.
 //!
-//! The driver describes the objects for an imaginary container, and this module checks them against the host. CNI
-//! defines two error codes for STATUS: 50 means that ADD would fail, and 51 that containers have limited connectivity.
+//! The driver (a plugin such as `bridge`) is asked which links, addresses and firewall rules it would create for an
+//! imaginary container. This module checks whether the host would allow that. The driver also lists its other
+//! requirements, such as a kernel module, each as a [`Need`].
+//!
+//! STATUS has two error codes:
+//!
+//! - 50, `Code::NotAvailable`: ADD would fail.
+//! - 51, `Code::LimitedConnectivity`: ADD would usually succeed, but containers have limited connectivity. Only cnm's
+//!   own commands, such as `cnm status`, get this error; a runtime gets success (see [`Problems`]).
 
 mod next_add;
 mod sample_lease;
@@ -27,10 +34,11 @@ use sample_lease::sample_lease;
 /// Which problems STATUS reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problems {
-    /// Only problems that would make every ADD fail. Runtimes get only these problems: after an error, containerd
-    /// reports the whole node as not ready, and Nomad skips DEL.
+    /// Only problems that would make every ADD fail. Used when a runtime calls STATUS, because runtimes react
+    /// drastically to an error: containerd reports the whole node as not ready, and Nomad skips DEL.
     OfAdd,
-    /// Problems that would make the next ADD fail, and problems that limit the connectivity of containers.
+    /// Problems that would make the next ADD fail, and problems that limit the connectivity of containers. Used for
+    /// `cnm status`.
     All,
 }
 
@@ -43,7 +51,8 @@ impl<D: Driver> Verbs<'_, D> {
         let Self { driver, ipam, request, .. } = *self;
         check_needs(kernel, driver.needs(), problems)?;
 
-        // The imaginary container has an empty id, an empty namespace path and an all-zero MAC address.
+        // STATUS has no container, so let the driver describe an imaginary one. That container has an empty id, an
+        // empty namespace path and an all-zero MAC address.
         let owner = Owner::new(request.map_or("", |request| &request.network), "", "eth0");
         let sample = SampleAdd {
             owner: &owner,
@@ -85,8 +94,9 @@ impl SampleAdd<'_> {
         let is_lease_known = !lease.ips.is_empty();
         let join = match (self.join)(lease) {
             Err(error) if is_lease_known && problems == Problems::All => return Err(into_not_available(error)),
-            // Ignore other errors. `lease` is only a guess at the IPAM result, so a real ADD may still succeed:
-            // - If the addresses cannot be predicted, `lease` is empty, which `join` refuses.
+            // In all other cases, ignore an error of `join`. `lease` is only a guess at the IPAM plugin's result, so a
+            // real ADD may still succeed:
+            // - If the addresses cannot be predicted, `lease` is empty, and `join` fails only for that reason.
             // - A runtime may pass more address ranges to ADD than to STATUS.
             join => join.unwrap_or_default(),
         };
@@ -98,7 +108,8 @@ impl SampleAdd<'_> {
         Ok(())
     }
 
-    /// Fails if a link has the name of the network's bridge, but cannot be used.
+    /// Fails if the name of the network's bridge is taken by a link that ADD cannot use, for example because that link
+    /// is no bridge or belongs to another network.
     fn check_bridges(&self, session: &mut Session<'_>) -> Result<(), Error> {
         for resource in &self.network.resources {
             if let SharedResource::Link(spec @ LinkSpec { kind: LinkKind::Bridge { .. }, .. }) = resource {
@@ -115,6 +126,7 @@ impl SampleAdd<'_> {
 /// `Code::NotAvailable` if ADD would fail, `Code::LimitedConnectivity` if containers have limited connectivity.
 pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems) -> Result<(), Error> {
     for need in needs {
+        // For the plugin `firewall`, `cnm status` also validates the host's firewall settings file.
         if problems == Problems::All && matches!(need, Need::Forwarding(_)) {
             kernel.firewall().check_settings().map_err(not_available)?;
         }
@@ -123,7 +135,7 @@ pub fn check_needs(kernel: &mut dyn Kernel, needs: Vec<Need>, problems: Problems
     Ok(())
 }
 
-/// Passes on the result of a check, but drops `Code::LimitedConnectivity` unless `problems` asks for it.
+/// Returns `checked`, but turns a `Code::LimitedConnectivity` error into success if `problems` is `Problems::OfAdd`.
 fn filter_problem(problems: Problems, checked: Result<(), Error>) -> Result<(), Error> {
     match checked {
         Err(error) if error.code == Code::LimitedConnectivity && problems == Problems::OfAdd => Ok(()),
@@ -135,7 +147,8 @@ fn check_need(kernel: &mut dyn Kernel, need: Need) -> Result<(), Error> {
     match need {
         Need::Firewall(backend) => kernel.firewall().usable(backend).map_err(not_available),
         Need::KernelFeatures(features) => check_kernel_features(kernel, features),
-        // Only some containers have this need, for example containers with bandwidth limits.
+        // The requirement applies only to some containers, for example to containers with bandwidth limits. ADD
+        // succeeds for the rest, so report the milder error code.
         Need::ForSome(need) => check_need(kernel, *need).map_err(into_limited_connectivity),
         Need::BridgeNetfilter => check_bridge_netfilter(kernel),
         Need::DnsServer => kernel.dns_server().and_then(|dns| dns.usable()).map_err(not_available),
@@ -167,8 +180,9 @@ fn into_limited_connectivity(error: Error) -> Error {
 
 /// Checks whether a network's addresses on the host, such as its gateway address, conflict with other links.
 ///
-/// ADD checks an address only when it assigns it. So a conflict gives `Code::NotAvailable` if the address is not
-/// yet assigned, and `Code::LimitedConnectivity` otherwise.
+/// If the conflicting address is not on its link yet, ADD would fail when adding it, so the error is
+/// `Code::NotAvailable`. If the link already has the address, ADD does not look for conflicts and succeeds, so the
+/// error is `Code::LimitedConnectivity`.
 fn check_addresses(session: &mut Session<'_>, resources: &[SharedResource]) -> Result<(), Error> {
     let mut outcome = Ok(());
     for resource in resources {
@@ -206,7 +220,8 @@ fn check_bridge_netfilter(kernel: &mut dyn Kernel) -> Result<(), Error> {
         .with_details("run on the host: modprobe br_netfilter; echo br_netfilter >/etc/modules-load.d/cnm.conf"))
 }
 
-/// Checks that the kernel can create the network's shared links and an endpoint's link.
+/// Checks that ADD could create the network's own links, such as its bridge, and the container's link `endpoint`. The
+/// kernel must support these kinds of links, and the host interfaces that they depend on must be usable.
 fn check_links(
     kernel: &mut dyn Kernel,
     network: &Network,
@@ -221,10 +236,12 @@ fn check_links(
     check_kernel_features(kernel, features)?;
 
     for resource in &network.resources {
-        // Check only parent interfaces on the host: STATUS gets no container namespace in which to look for others.
+        // A parent interface can also be in the container's namespace. Skip such a parent, because STATUS gets no
+        // container namespace.
         if let SharedResource::Parent { netns: Netns::Host, name, mtu, created_as } = resource {
-            // A passthru macvlan needs its parent for itself, so one container fills the network. Report an occupied
-            // parent only to `cnm status` (`Problems::All`). A runtime would treat the full network as broken.
+            // A passthru macvlan uses its parent exclusively, so the network has room for only one container. While
+            // that container runs, the parent is occupied. Report this only to `cnm status` (`Problems::All`), because
+            // a runtime would conclude that the network is broken.
             let is_passthru =
                 |link: &LinkSpec| matches!(link.kind, LinkKind::Macvlan { mode: MacvlanMode::Passthru, .. });
             let endpoint = endpoint.filter(|link| problems == Problems::All || !is_passthru(link));
