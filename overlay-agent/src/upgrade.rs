@@ -22,12 +22,17 @@ pub(crate) fn is_before_0_2_0(advertised: Option<&str>) -> bool {
     agent_version(advertised) == "0.1.0"
 }
 
-/// If a host has not reserved a host subnet in a network, its subnet is derived from one of its addresses (see
-/// [`model::preferred_host_subnet`]). Returns that address.
+/// Returns the IP address that determines another host's address range (host subnet) in a network, for a host that has
+/// not reserved a range there.
 ///
-/// - If the host is in the network: its tunnel address `vtep`, even after an upgrade, until ADD reserves a subnet.
-/// - Else, if it runs 0.1.0-beta (no `id`): its agent's `address`. That release can join without a reservation.
-/// - Else `None`: the host uses no host subnet in the network.
+/// Version 0.1.0-beta reserves no ranges. It derives its range from an IP address of the host (see
+/// [`model::preferred_host_subnet`]). The result is:
+///
+/// - The tunnel address `vtep`, if the host is in the network. This also applies to an upgraded host, which keeps the
+///   derived range until an ADD reserves one.
+/// - The agent's `address`, if the host is not in the network but runs 0.1.0-beta (it has no `id`). Such a host could
+///   join the network without reserving a range.
+/// - `None` otherwise: the host uses no range in the network.
 pub(crate) fn subnet_selector(id: Option<HostId>, address: SocketAddr, vtep: Option<IpAddr>) -> Option<IpAddr> {
     vtep.or(id.is_none().then(|| address.ip()))
 }

@@ -1,11 +1,13 @@
 //! Deletes a network's shared objects, such as its bridge and masquerading rules, when DEL or GC has removed the last
 //! *endpoint* (container interface) on this host.
 //!
-//! Shared firewall rules are deleted with the last endpoint. Links are deleted with the last endpoint, too, or when GC
-//! finds no valid attachment, as the network's [`LinkLifetime`] says.
+//! Shared firewall rules are deleted with the last endpoint. For shared links, the network's [`LinkLifetime`] decides:
+//! they are either deleted with the last endpoint, or kept until GC finds no valid attachment.
 //!
 //! A network has three link groups (`IFLA_GROUP`): `network_group` for its endpoints, `leaving_group` for the endpoints
 //! that a DEL is removing, and `shared_group` for links such as its bridge.
+//!
+//! The *host lock* is the file lock `/run/cnm.lock`. The parameter `name` is always the network's name.
 
 use cni::Error;
 use model::{
@@ -30,7 +32,7 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     if has_endpoint(kernel, name, &network.endpoint_links)? {
         return Ok(());
     }
-    // Count again under the lock, because an ADD may have created an endpoint meanwhile.
+    // Take the host lock and look for endpoints again, because an ADD may have created one since the first check.
     let mut lock = HostLock::take(kernel, LockMode::Exclusive)?;
     if has_endpoint(lock.kernel(), name, &network.endpoint_links)? {
         return Ok(());
@@ -39,7 +41,8 @@ pub(crate) fn delete_if_unused(kernel: &mut dyn LockableKernel, name: &str, netw
     let mut failures = Failures::default();
     failures.add(delete_shared(lock.kernel(), name, network));
     drop(lock);
-    // Remove the subnets from their firewalld zone without the host lock, because firewalld can be slow.
+    // Remove the network's subnets from their firewalld zone. firewalld can be slow, so the host lock is released
+    // first.
     failures.add(kernel.firewall().remove_from_zones(name));
     failures.into_result()
 }
@@ -106,7 +109,8 @@ fn delete_everything(kernel: &mut dyn Kernel, name: &str) -> Result<(), Error> {
     failures.into_result()
 }
 
-/// Deletes the links that cnm has created for the network and that nothing uses, the last created first.
+/// Deletes the links in `resources` that cnm has created for the network and that nothing uses. They are deleted in
+/// reverse order of creation.
 pub(crate) fn delete_unused_links(
     kernel: &mut dyn Kernel,
     name: &str,
@@ -122,10 +126,11 @@ pub(crate) fn delete_unused_links(
     failures.into_result()
 }
 
-/// Deletes the host links of a network whose endpoints have links only in sandboxes, such as a macvlan network.
+/// Deletes the links that cnm has created on the host for a network such as macvlan, whose endpoints have no link on
+/// the host. An example is a dummy link that serves as the containers' parent interface.
 ///
-/// First deletes the links that cnm has created for the network, except VLAN interfaces. Several networks can share a
-/// VLAN interface as their parent, so it is deleted only if nothing uses it any more.
+/// Several networks can share a VLAN interface as their parent. So VLAN interfaces are deleted last, and only if
+/// nothing uses them any more.
 fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResource]) -> Result<(), Error> {
     let links = kernel.links(Netns::Host, ALL_LINKS)?;
     let is_created = created_for(name);
@@ -138,8 +143,8 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     let (vlans, non_vlans): (Vec<&Link>, Vec<&Link>) =
         links.iter().partition(|link| matches!(link.kind, LinkKind::Vlan { .. }));
     let mut failures = Failures::default();
-    // `created` may contain both a dummy link and a macvlan on top of it. The kernel deletes the macvlan together with
-    // the dummy. That is harmless, because `delete_links` ignores missing links.
+    // The links in `created` can be deleted in any order. If a dummy link is deleted before a macvlan on top of it, the
+    // kernel deletes the macvlan, too, and `delete_links` ignores that the macvlan is missing.
     let created: Vec<&Link> = non_vlans.into_iter().filter(|link| is_created(link)).collect();
     failures.add(delete_links(kernel, &created));
     for vlan in vlans.into_iter().filter(|link| is_created(link) || is_configured_parent(link)) {
@@ -148,15 +153,16 @@ fn delete_parents(kernel: &mut dyn Kernel, name: &str, resources: &[SharedResour
     failures.into_result()
 }
 
-/// Deletes the ports of the bridge `link` that serve the whole network, such as a VXLAN device. Then deletes `link`
-/// itself, if cnm has created it for the network and it has no other ports.
+/// Deletes the network's shared links that are ports of the bridge `link`, such as an overlay's VXLAN device. Then
+/// deletes `link` itself, if cnm has created it for the network and it has no other ports.
 fn delete_with_ports(kernel: &mut dyn Kernel, name: &str, link: &Link) -> Result<(), Error> {
     let mut ports = kernel.links(Netns::Host, link.index)?;
     // Ignore the veths that a DEL is already removing: they must not keep the bridge alive.
     ports.retain(|port| port.group != leaving_group(name));
     let (shared, other_ports): (Vec<&Link>, Vec<&Link>) =
         ports.iter().partition(|port| port.group == shared_group(name));
-    // Keep the bridge if this fails: the next attempt finds the ports through the bridge.
+    // If a port cannot be deleted, return without deleting the bridge. The next attempt needs the bridge to find the
+    // remaining ports.
     delete_links(kernel, &shared)?;
     if other_ports.is_empty() && created_for(name)(link) { delete_links(kernel, &[link]) } else { Ok(()) }
 }

@@ -1,4 +1,8 @@
-//! Access to the kernel during one call of a plugin. Caches links, and sends independent changes in one batch.
+//! Access to the kernel during one call of a plugin, such as one ADD.
+//!
+//! A [`Session`] saves netlink round trips in two ways. It caches the links that it has looked up or created. And it
+//! queues changes, such as new addresses and routes, until [`Session::flush`] sends them in one batch for each network
+//! namespace: the host's and the container's (the *sandbox*).
 
 use cni::Error;
 use model::errno::{EAFNOSUPPORT, EEXIST, ENOENT, EOPNOTSUPP, EROFS};
@@ -73,8 +77,10 @@ impl<'kernel> Session<'kernel> {
         Some(&cached.link)
     }
 
-    /// Looks up a link for the result of ADD. Bypasses the cache for a bridge that cnm has not created, because adding
-    /// a port can change such a bridge's MAC address.
+    /// Looks up a link for the result of ADD, which reports the link's MAC address.
+    ///
+    /// The link comes from the cache, unless it is a bridge that cnm has not created. Adding a port may have changed
+    /// such a bridge's MAC address, whereas cnm's own bridges have a fixed MAC address.
     pub(crate) fn final_link(&mut self, netns: Netns, name: &str) -> Result<Option<Link>, KernelError> {
         match self.link(netns, name)? {
             Some(Link { kind: LinkKind::Bridge { .. }, index, alias, .. })

@@ -38,7 +38,9 @@ pub fn reply_number(packet: &[u8], sender: IpAddr) -> Option<u32> {
     (message_type == reply_type).then_some(u32::from_be_bytes(number))
 }
 
-/// Returns the payload of an IPv4 packet, which may be truncated. Only IPv4's raw sockets receive the IP header.
+/// Returns the bytes after the header of an IPv4 packet. The packet need not be complete.
+///
+/// An IPv4 raw socket receives packets with their IP header, whereas an IPv6 raw socket receives only the payload.
 #[must_use]
 pub fn skip_ipv4_header(packet: &[u8]) -> Option<&[u8]> {
     let header = Ipv4Packet::new_unchecked(packet.get(..IPV4_HEADER_LEN)?);

@@ -1,5 +1,9 @@
 //! Turns a [`Driver`], such as `bridge`, into a complete CNI plugin. The driver only describes kernel objects; the
-//! crate `lifecycle` creates, checks and deletes them.
+//! crate `lifecycle` creates, checks and deletes them, through [`Verbs`].
+//!
+//! The *sandbox* is the container's network namespace. An *endpoint* is the container's interface in one network, and
+//! `owner` identifies it. Besides the CNI commands, the plugin handles cnm's own command REPAIR, which restores missing
+//! objects of a running container.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -53,7 +57,8 @@ fn open<D: Driver>(request: &Request, sandbox: Option<Sandbox>) -> Result<(Linux
 
 /// Parses a request's configuration into the driver `D`, without executing the command.
 ///
-/// Parsing an overlay's ADD request has a side effect: it asks `overlay-agent` for this host's address range.
+/// If `D` is the overlay driver and the command is ADD, parsing has a side effect: the driver asks `overlay-agent` for
+/// this host's address range.
 pub fn read_driver<D: Driver>(request: &Request) -> Result<D, Error> {
     open(request, None).map(|(_, driver)| driver)
 }
@@ -108,8 +113,8 @@ impl<D: Driver> Plugin for NetworkPlugin<D> {
         // If this DEL deletes the container's link, lock the endpoint, so that a concurrent repair restores nothing.
         // Continue even if the lock cannot be taken: a repair that hangs must not block the removal of a container.
         let _lock = has_link.then(|| lock_endpoint(&owner));
-        // Chained plugins, like `portmap`, get DEL before this plugin. A repair may have restored their rules in
-        // between, so delete the restored rules.
+        // The runtime calls DEL on chained plugins, like `portmap`, before it calls this plugin. A repair that ran
+        // between those calls may have restored the chained plugins' rules. Delete such rules here.
         failures.add(repaired::clean_up(&mut linux, &owner));
 
         let previous = request.prev_result().unwrap_or_default();

@@ -51,8 +51,9 @@ pub(crate) enum State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FormerConfig {
     pub(crate) binding: Binding,
-    /// The interface's IPv4 routes, saved because the kernel deletes them with the address. `None` if the interface did
-    /// not have the address, for example because KubeVirt has moved it to a virtual machine.
+    /// The interface's IPv4 routes. They are saved here because the kernel deletes them when the leased address is
+    /// removed. `None` if the leased address was not on the interface, for example because KubeVirt had moved it to a
+    /// virtual machine.
     pub(crate) routes: Option<Vec<Route>>,
 }
 
@@ -70,8 +71,8 @@ pub(crate) struct Lease {
     pub(crate) attachment: LeaseOwner,
     /// The path of the network namespace, from `CNI_NETNS` of ADD.
     pub(crate) netns: String,
-    /// The inode of the network namespace. It reveals that a path like `/proc/PID/ns/net` was reused for another
-    /// namespace.
+    /// The inode of the network namespace. A path like `/proc/PID/ns/net` can later refer to another namespace, which
+    /// the daemon detects by comparing the inodes.
     pub(crate) inode: u64,
     /// The index and MAC address of the container's interface.
     ///

@@ -1,11 +1,13 @@
-//! The daemon's table of leases, and the requests that read and change it.
+//! The DHCP daemon's table of leases, and the requests that read and change it.
 //!
-//! The table has a `Slot` for each *attachment*, which is one container's interface in one network. Two kinds of
-//! threads change a slot: threads that handle the plugin's requests (ADD, DEL, …), and worker threads that renew leases
-//! in the background. A request interrupts a worker that waits for a DHCP server.
+//! The table has a `Slot` for each *attachment*, which is one container's interface in one network. The slot holds a
+//! `Renewal`: the lease together with its renewal schedule. Two kinds of threads change a slot: threads that handle the
+//! plugin's requests (ADD, DEL, …), and worker threads that renew leases in the background. A request interrupts a
+//! worker that waits for a DHCP server.
 //!
-//! A lease is *lost* if the container still has the address but the table has no lease for it, for example because the
-//! lease file was damaged when the daemon restarted.
+//! Each lease is also saved in a file, from which a restarted daemon fills the table. If the file is damaged, the
+//! container still has its address, but the table has no lease for it. cnm's own command REPAIR then recreates the
+//! lease.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -41,7 +43,8 @@ struct Slot {
     /// The lease with its renewal schedule, or `None` if the attachment has no lease. This mutex is held only to copy
     /// or replace the value, so CHECK never waits for a DHCP server.
     renewal: Mutex<Option<Renewal>>,
-    /// Set while a request waits for `writer`. It makes a worker thread cancel its DHCP exchange, and release `writer`.
+    /// Set while a request from the plugin, such as DEL, waits for the lock `writer`. If a background renewal holds the
+    /// lock, it sees this flag, cancels its DHCP exchange and releases the lock.
     has_waiting_request: AtomicBool,
 }
 
@@ -55,7 +58,7 @@ impl Slot {
     }
 }
 
-/// The container's opened network namespace and the DHCP options of an ADD or REPAIR request.
+/// The parameters of an ADD or REPAIR request, together with an open file for the container's network namespace.
 struct LeaseTarget {
     attachment: LeaseOwner,
     /// The path of the network namespace.
@@ -106,8 +109,11 @@ impl Leases {
         locked(&self.slots).is_empty()
     }
 
-    /// Returns `netns` if the daemon can afford to keep it open. The descriptor's number shows how many files are open,
-    /// because the kernel assigns the lowest free number.
+    /// Returns the namespace's file `netns` if the daemon may keep it open. Closes it and returns `None` if the daemon
+    /// already has too many open files.
+    ///
+    /// The kernel always assigns the lowest free file descriptor, so the descriptor's number serves as an estimate of
+    /// how many files are open.
     fn keep_open(&self, netns: File) -> Option<File> {
         (rlim_t::from(netns.as_raw_fd().cast_unsigned()) < self.max_open_netns).then_some(netns)
     }
@@ -160,8 +166,9 @@ impl Leases {
 
             let mut renewal = self.new_renewal(target, link, State::Bound, ack);
             if let Err(error) = store::save(&self.settings.socket, &renewal.lease) {
-                // ADD fails. Release the address only if the interface has no lease from an earlier ADD, because the
-                // container may still use such a lease.
+                // The lease cannot be saved, so ADD must fail. Give the address back to the server, unless the
+                // interface has a lease from an earlier ADD: in that case, the container may still be using the
+                // address.
                 if slot.get().is_none() {
                     let _ = renewal.release(&self.settings);
                 }
@@ -186,6 +193,7 @@ impl Leases {
         Ok(LeaseTarget { attachment, path, netns, inode, sent, priority: request.priority })
     }
 
+    /// Gets a lease from a DHCP server. `wanted` is the interface's previous address, which the client asks for again.
     fn acquire(&self, interface: Interface, target: &LeaseTarget, wanted: Option<Ipv4Addr>) -> Result<Ack, Error> {
         let client = interface.into_client(&target.sent)?;
         let timeouts = self.settings.timeouts;
@@ -224,6 +232,7 @@ impl Leases {
     pub(crate) fn check(&self, attachment: &LeaseOwner) -> Result<Ipv4Addr, Error> {
         let Some(renewal) = self.get(attachment) else {
             let msg = format!("dhcp: there is no lease for {} of {}", attachment.ifname, attachment.container);
+            // The lease may be missing because its file is damaged. If so, add the read error to the message.
             let damage = store::read(&store::path(&self.settings.socket, attachment)).err();
             let cause = damage.map(|error| format!(": {error}")).unwrap_or_default();
             return Err(Error::new(DRIFT, msg + &cause)

@@ -21,8 +21,8 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Opens the WireGuard device. If that is not possible, encrypted networks are refused with the reason. `underlay`
-    /// is this host's address with the agent's UDP port.
+    /// Opens the WireGuard device. If that fails, the reason is stored, and [`Self::find_problem`] reports it for each
+    /// encrypted network. `underlay` is this host's address with the agent's UDP port.
     pub(crate) fn open(config: &Config, id: HostId, underlay: SocketAddr, is_behind_nat: bool) -> Self {
         let tunnels = if config.preshared_keys.is_empty() {
             Err("overlay-agent has no key (`insecure = true`)".into())

@@ -1,5 +1,10 @@
 //! The agent's main loop: reacts to netlink notifications, gossip, requests, signals and timers, and keeps the kernel
 //! in sync with the cluster.
+//!
+//! Each event yields a `Work` value, which `perform` then carries out. `Cluster` exchanges hosts and containers
+//! (*endpoints*) with the other agents. `Dataplane` reads this host's containers from the kernel, and writes the FDB
+//! entries, neighbour entries and DNS names for the containers of other hosts. It also maintains *ingress*, the routing
+//! mesh, in which every host publishes a port and load-balances its connections over the containers.
 
 mod requests;
 
@@ -31,7 +36,8 @@ use crate::problem::{Problem, network_problem};
 
 /// How often the kernel's FDB and neighbour entries are checked and repaired, even if no change was reported.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the agent updates the WireGuard peers, and the round-trip times by which DNS prefers near containers.
+/// How often the agent updates the WireGuard peers and the round-trip times to other hosts. The DNS server uses these
+/// times to list the nearest containers first.
 const TUNNEL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the agent looks for missing heartbeats, and for changes of the firewall.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +60,8 @@ enum Work {
     Nothing,
     /// Advertise the published ports of this host's containers.
     LocalPorts,
-    /// Advertise the changes of local containers: their DNS names, and what these netlink notifications report.
+    /// Advertise changes of this host's containers, after their DNS names have changed or netlink notifications have
+    /// arrived. The value holds the notifications, if any.
     LocalEndpoints(Received),
     /// Write the kernel entries and DNS names for these changed containers of other hosts.
     RemoteEndpoints(EndpointChanges),
@@ -76,11 +83,13 @@ pub(super) struct Agent<'a> {
     liveness: Liveness,
     /// The periodic measurements of the round-trip time and the MTU to each host.
     paths: Paths,
-    /// The network settings from the plugin's last STATUS call. `None` after an ADD, and if the network's configuration
-    /// fixes this host's address ranges, as `--ip-range` does.
+    /// The network settings that the plugin sent with its last STATUS call.
     ///
-    /// `network create` calls STATUS, and then sends [`Request::Define`]. At `Define`, the agent uses these settings to
-    /// reserve address ranges for this host, so that the first ADD need not wait.
+    /// `cnm network create` calls STATUS, and then sends [`Request::Define`]. When `Define` arrives, the agent uses
+    /// these settings to reserve address ranges for this host, so that the first ADD need not wait.
+    ///
+    /// The field is `None` if there is nothing to reserve: the plugin's last call was an ADD, or the network's
+    /// configuration fixes this host's address ranges, as `--ip-range` does.
     last_status_request: Option<AdmitRequest>,
     /// The current problems that have been logged, so that each is logged only once.
     logged_problems: BTreeSet<Problem>,
@@ -114,7 +123,7 @@ impl<'a> Agent<'a> {
         })
     }
 
-    /// Runs until SIGTERM, or until this host has another address.
+    /// Runs until SIGTERM, or until this host must advertise another address.
     pub(super) async fn run(mut self) -> anyhow::Result<Exit> {
         let mut repair = ticks(REPAIR_INTERVAL);
         let mut tunnels = ticks(TUNNEL_INTERVAL);
@@ -155,6 +164,7 @@ impl<'a> Agent<'a> {
         }
     }
 
+    /// Saves the state, replaces VXLAN source addresses that this host has lost, and requests a full update.
     fn on_repair_tick(&mut self) -> anyhow::Result<Work> {
         self.save_state();
         let address = self.encryption.addresses.underlay.ip();
@@ -164,11 +174,12 @@ impl<'a> Agent<'a> {
         Ok(Work::Everything)
     }
 
-    /// Updates the WireGuard peers. A changed round-trip time needs a full update, because the DNS files contain it.
+    /// Updates the WireGuard peers and the round-trip times to other hosts. If a round-trip time has changed, returns
+    /// `Work::Everything`, which rewrites the DNS server's files with the new time.
     fn on_tunnel_tick(&mut self) -> Work {
         self.encryption.update(&mut self.cluster, &self.process.config);
-        // Save a new host at once, so that the agent still knows it after a crash. `network rm` lists the unreachable
-        // hosts that may keep the network, and a forgotten host would be missing from that list.
+        // Save a newly seen host at once, so that the agent still knows it after a crash. Otherwise `cnm network rm`
+        // could miss that host when it lists the unreachable hosts that may still have the network.
         if self.cluster.members().known.hosts.len() > self.state.hosts.len() {
             self.save_state();
         }
@@ -188,7 +199,8 @@ impl<'a> Agent<'a> {
         if self.claim_existing_ingress_networks() { Work::Everything } else { Work::Nothing }
     }
 
-    /// If a ping finds a host down, forgets its containers. Keeps open ingress connections, as the host may return.
+    /// Handles the result of pinging a host whose heartbeats are missing. If the host is down, forgets its containers.
+    /// Established ingress connections to those containers are kept, because the host may return soon.
     fn on_ping_result(&mut self, result: &PingResult) -> Work {
         if !result.finds_host_down(self.cluster.members()) {
             return Work::Nothing;
@@ -253,6 +265,8 @@ impl<'a> Agent<'a> {
 
         self.dataplane.update(scope, &mut self.cluster).await?;
 
+        // Find the networks whose state file `cnm network rm` has deleted. Release this host's address ranges in each
+        // of them, unless the network is still present in the kernel.
         for vni in self.state.take_removed_networks() {
             if !self.dataplane.local.contains_key(&vni) {
                 self.cluster.release(vni);
@@ -287,8 +301,8 @@ impl<'a> Agent<'a> {
         problems
     }
 
-    /// Among the networks that configure no underlay, reports each whose VXLAN source address (`vtep`) is not the
-    /// agent's address.
+    /// Reports each network whose VXLAN source address (`vtep`) differs from the agent's address. Skips networks whose
+    /// configuration chooses the source address or the underlay interface.
     fn tunnel_address_problems(&self) -> Vec<Problem> {
         let agent_address = self.encryption.addresses.underlay.ip();
         let mut problems = Vec::new();

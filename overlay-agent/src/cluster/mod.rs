@@ -1,10 +1,15 @@
-//! Replicates the hosts, their networks and their endpoints between all agents, by gossip.
+//! Replicates the hosts, their networks and their endpoints (container interfaces) between all agents, by gossip.
 //!
-//! A gossip instance is a key-value store that the library chitchat replicates. One instance has the hosts and their
-//! networks. Each network has another instance for its endpoints, so only that network's hosts receive them.
+//! A *gossip instance* is a key-value store that the library chitchat replicates. All hosts share one instance, in
+//! which each host describes itself and its networks. In addition, each network has its own instance for its endpoints.
+//! A host *subscribes* only to the networks that it uses, so it receives no other endpoints.
 //!
-//! A claim is a host's reservation of host subnets: the ranges of an overlay's subnet from which only that host assigns
-//! addresses.
+//! [`Cluster`] writes this host's state to these instances, reads the other hosts' states, and merges them into a
+//! *view* of the remote endpoints, from which the agent programs the kernel. The hosts also exchange:
+//!
+//! - *Claims*. Each host assigns container addresses from its own ranges of an overlay's subnet, its *host subnets*. A
+//!   claim announces that a host has reserved such ranges.
+//! - The *catalog*, which lists the settings of all networks in the cluster.
 
 mod admission;
 mod catalog;
@@ -56,13 +61,14 @@ use view::View;
 pub struct PersistentState {
     /// The id of this host.
     pub id: HostId,
-    /// This host's claims on host subnets.
+    /// The address ranges (host subnets) that this host has reserved for its containers, by network.
     pub claims: BTreeMap<Vni, OwnClaim>,
-    /// The other hosts.
+    /// The other hosts that this agent knows, including unreachable hosts.
     pub hosts: Vec<KnownHost>,
     /// The catalog: the settings of all networks in the cluster, including networks that this host does not use.
     pub catalog: Catalog,
-    /// The addresses of the seeds (the hosts to contact first) that are known to have belonged to the cluster.
+    /// The seeds (the configured hosts to contact first) that the agent has seen as members of the cluster at least
+    /// once, by address.
     pub proven_seeds: BTreeSet<SocketAddr>,
 }
 
@@ -76,8 +82,8 @@ pub struct Cluster {
     /// The endpoints of all hosts, merged into the form that is written to the kernel.
     view: View,
     schedule: Schedule,
-    /// The timestamp of the last handled notice that this host was removed from the cluster. Other hosts keep
-    /// advertising the notice, and it must be handled only once.
+    /// If this host is removed from the cluster while it is down, other hosts keep advertising the removal. This field
+    /// has the timestamp of the removal that the agent has handled last, so that it handles each removal only once.
     handled_removal_time: Option<u64>,
 }
 
@@ -100,7 +106,9 @@ impl Cluster {
         state: PersistentState,
     ) -> anyhow::Result<Self> {
         let mut claims = Claims::new(state.claims);
-        // Free the host subnets that expired while the agent was stopped. `|_| false` renews no network's claim.
+        // Free the host subnets whose reservation expired while the agent was stopped. The closure says whether a
+        // network has local containers, which would renew the reservation. No containers are known yet, so it returns
+        // `false`.
         claims.renew(|_| false, unix_time());
         let known_hosts = KnownHosts::restore(&state.hosts);
 
@@ -110,8 +118,10 @@ impl Cluster {
         members.this.claims = claims.advertised();
         members.catalog = state.catalog;
         if state.hosts.is_empty() {
-            // COMPAT(0.3.0): that release saves high catalog revisions even on a lone host. Reset them, because the
-            // higher revision wins: this host would overwrite the networks of a cluster that it joins.
+            // COMPAT(0.3.0): when two hosts have different catalog entries for a network, the higher revision wins. A
+            // host that knows no other host must use revision 0, or it would overwrite the networks of a cluster that
+            // it joins. But 0.3.0 saved the Unix time as the revision, so reset the revision of that release's entries.
+            // They are recognised by the missing field `written`.
             members.catalog.0.values_mut().filter(|entry| entry.written.is_none()).for_each(|entry| entry.revision = 0);
         }
         members.proven_seeds = state.proven_seeds;
@@ -145,10 +155,12 @@ impl Cluster {
 
     /// Reads and writes the gossip state. If the future is cancelled, the next call completes the work.
     async fn update(&mut self) {
-        // Take `last_full_read` out of the schedule until the end of this function. If this future is cancelled midway,
-        // the field stays `None`, which makes the next call read all hosts immediately.
+        // `last_full_read` is the time at which the gossip states of all hosts were last read. Leave the field at
+        // `None` until the end of this function: if this future is cancelled midway, the next call then reads all
+        // states.
         let last_full_read = self.schedule.last_full_read.take().filter(|time| time.elapsed() < CHECK_INTERVAL);
-        // Most changes concern only endpoints, so reading the records of all hosts is usually unnecessary.
+        // Most changes concern only endpoints. Then it is enough to read the changed endpoints, rather than the states
+        // of all hosts.
         let reads_all = self.subscriptions.is_joining()
             || last_full_read.is_none()
             || !self.members.gossip.take_changed_hosts().is_empty()
@@ -182,8 +194,9 @@ impl Cluster {
 
         if self.schedule.is_write_due() && !self.needs_wireguard_address() {
             self.schedule.begin_write_interval();
-            // The first write replaces the previous agent process's state on all hosts. So wait until this host's
-            // networks and the other hosts' states are known, or until the timeout.
+            // When this process first advertises its state, the other hosts discard the state that the previous agent
+            // process advertised. So wait until this host's networks and the other hosts' states are known, or until
+            // `JOIN_TIMEOUT` has passed.
             let is_ready = self.subscriptions.is_published && self.members.replicas.has_all_states;
             if is_ready || self.members.gossip.age() >= JOIN_TIMEOUT {
                 self.write().await;
@@ -202,7 +215,11 @@ impl Cluster {
         self.schedule.last_full_read = Some(last_full_read);
     }
 
-    /// Updates the long-term lists of hosts and networks, and drops expired subscriptions and host subnets.
+    /// Does the periodic housekeeping:
+    ///
+    /// - Updates the lists of the cluster's hosts and networks that the agent keeps across restarts.
+    /// - Stops receiving a network's endpoints if the first local container was expected, but not connected in time.
+    /// - Frees this host's address ranges (host subnets) in networks that have long had no local container.
     fn remember_and_expire(&mut self) {
         self.accept_own_removal();
         let Self { members, subscriptions, claims, view, schedule, .. } = self;
@@ -218,15 +235,17 @@ impl Cluster {
         self.complete_catalog();
     }
 
-    /// Schedules sending this host's claims to the other hosts.
+    /// Schedules sending this host's claims (its reserved address ranges) to the other hosts.
     fn advertise_claims(&mut self) {
         self.members.this.claims = self.claims.advertised();
         self.view.is_outdated = true;
         self.schedule.request_write();
     }
 
-    /// Begins to use the claimed host subnets that no other host has contested, and replaces the host subnets that
-    /// another host has won.
+    /// Resolves conflicts over the address ranges (host subnets) that this host has claimed.
+    ///
+    /// If another host has a better claim to the same range, this host claims a replacement. A newly claimed range
+    /// comes into use if no better claim has arrived after a short wait.
     fn settle_claims(&mut self) {
         for settled in self.claims.settle(&self.members.competition(), Instant::now()) {
             if let Settled::Lost { network, subnet, replacement } = settled {
@@ -240,7 +259,7 @@ impl Cluster {
         }
     }
 
-    /// Sends this host's networks, claims and endpoints to the other hosts.
+    /// Sends this host's networks, reserved address ranges and endpoints to the other hosts.
     async fn write(&mut self) {
         let networks = self.subscriptions.records(&self.claims);
         self.view.is_outdated |= self.members.this.networks != networks;
@@ -250,7 +269,8 @@ impl Cluster {
         self.claims.mark_announced(Instant::now());
 
         self.subscriptions.write(&mut self.members, &mut self.view).await;
-        // This host sends its endpoints only after the other hosts' endpoints have arrived. Until then, keep retrying.
+        // This host advertises its endpoints in a network only after it has received the other hosts' endpoints
+        // (`has_joined`). If any network is still waiting for them, schedule another write.
         self.schedule.needs_write = self.subscriptions.local().any(|(_, network)| !network.has_joined);
     }
 
@@ -276,7 +296,8 @@ impl Cluster {
         self.subscriptions.is_published
     }
 
-    /// Releases this host's claim in a network, after the network was removed here.
+    /// Releases the address ranges that this host has reserved in a network, after the network was removed on this
+    /// host.
     pub fn release(&mut self, vni: Vni) {
         if let Some(own) = self.claims.networks.remove(&vni) {
             self.members.being_removed.insert(own.claim.network.name.clone(), own.claim.network);
@@ -312,7 +333,8 @@ impl Cluster {
         &self.members
     }
 
-    /// Returns the endpoints of the other hosts, including unreachable hosts, as the kernel needs them.
+    /// Returns the endpoints of the other hosts, from which the agent writes the kernel's FDB and neighbour entries.
+    /// The endpoints of unreachable hosts are included.
     ///
     /// If an endpoint of this host has the same address as a newer endpoint on another host, the newer endpoint is
     /// listed here, and [`Cluster::problems`] names both.
@@ -320,18 +342,21 @@ impl Cluster {
         &self.view.remote
     }
 
-    /// Returns this host's claims on host subnets, by network.
+    /// Returns the address ranges (host subnets) that this host has reserved for its containers, by network.
     pub const fn claims(&self) -> &BTreeMap<Vni, OwnClaim> {
         &self.claims.networks
     }
 
-    /// Returns the host subnets that this host uses in a network.
+    /// Returns the address ranges (host subnets) from which this host assigns container addresses in a network.
     pub fn host_subnets(&self, vni: Vni) -> Option<HostSubnets> {
         self.claims.host_subnets(vni, &self.subscriptions.usage(vni, &self.members, &self.view), self.members.id)
     }
 
-    /// Returns this host's networks with `ingress`, each with the range of virtual addresses that this host uses as
-    /// DNAT targets for remote containers.
+    /// Returns this host's networks with `ingress` (the routing mesh), each with this host's range of ingress
+    /// addresses.
+    ///
+    /// An ingress address stands for a container on another host. This host forwards a load-balanced connection to such
+    /// a container by DNAT to its ingress address.
     pub(crate) fn ingress_networks(&self) -> IngressNetworks {
         let claims = self.claims.iter().filter(|(_, claim)| claim.network.ingress);
         claims.map(|(vni, claim)| (vni, subnets::ingress::ingress_subnet(claim))).collect()
@@ -363,8 +388,9 @@ impl Cluster {
         }
 
         let complete = self.members.others().filter(|host| self.subscriptions.has_all_endpoints_of(host));
-        // A host that has left its last network advertises no VTEP, but its stale kernel entries must still
-        // be deleted. So also return each agent's address, which usually was the VTEP.
+        // The caller deletes the stale kernel entries that point to the returned addresses. A host that has left its
+        // last network advertises no VTEP, but entries may still point to its former VTEP. So also return each agent's
+        // address, which usually was that VTEP.
         complete
             .flat_map(|host| host.networks.values().map(|network| network.vtep).chain([host.address.ip()]))
             .collect()
@@ -377,7 +403,8 @@ impl Cluster {
         self.has_merged_all_networks() && (has_joined || !self.members.is_starting())
     }
 
-    /// Whether [`Cluster::remote`] has all local networks. A network is added only after this host has advertised it.
+    /// Whether [`Cluster::remote`] has an entry for each of this host's networks. A network gets its entry only after
+    /// this host has advertised the network.
     fn has_merged_all_networks(&self) -> bool {
         self.subscriptions.local().all(|(vni, _)| self.view.remote.contains_key(vni))
     }
@@ -389,6 +416,8 @@ impl Cluster {
         problems.extend(problems::subnet_problems(&self.members));
         problems.extend(self.members.this.network_names().iter().flat_map(|name| self.members.decide(name).problems()));
 
+        // Every host of a network with `ingress` should publish the network's ports. Report the networks that other
+        // hosts use, but whose links (bridge and VXLAN device) are missing on this host.
         for (vni, claim) in self.claims.iter().filter(|(_, claim)| claim.network.ingress) {
             let lacks_links = !self.subscriptions.networks.contains_key(&vni);
             if lacks_links && self.members.others().any(|host| host.networks.contains_key(&vni)) {

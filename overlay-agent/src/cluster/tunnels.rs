@@ -4,10 +4,15 @@
 //! advertises its WireGuard address (`addresses.tunnel`) instead, as soon as it has an encrypted network and has
 //! detected the NAT.
 //!
-//! The agent's gossip socket detects NAT in its handshakes with other agents. In `socket.statistics()`:
-//! - `translated` maps a host's advertised address to the different source address of its datagrams.
-//! - `public_addresses` has the addresses that other hosts see instead of this host's address.
-//! - `authenticated` has the source addresses of valid datagrams.
+//! The agent's gossip socket detects NAT in its handshakes with other agents, and records the findings in
+//! `socket.statistics()`:
+//! - `translated` lists the other hosts that are behind NAT. It maps the address that such a host advertises to the
+//!   source address with which its datagrams arrive.
+//! - `public_addresses` is empty unless this host is behind NAT. It has the source addresses with which this host's
+//!   datagrams arrive at other hosts.
+//! - `authenticated` has the source addresses from which datagrams with a valid key have arrived.
+//!
+//! The *seeds* are the hosts that the agent's configuration lists as its first contacts.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,7 +24,8 @@ use crate::networks::Vni;
 use crate::wireguard::TunnelHost;
 
 impl Members {
-    /// Whether this host is behind NAT, and has a WireGuard address that it does not advertise yet.
+    /// Whether this host has detected that it is behind NAT, and can still switch from advertising its underlay address
+    /// to advertising its WireGuard address. `false` if it has switched already, or has no WireGuard.
     pub(super) fn has_discovered_nat(&self) -> bool {
         let can_switch = !self.addresses.is_behind_nat && self.addresses.tunnel.is_some();
         can_switch && !self.socket.statistics().public_addresses.is_empty()
@@ -33,21 +39,25 @@ impl Members {
     /// Whether `address` leads to this host, either directly or as a public address that NAT translates.
     pub(super) fn is_own_address(&self, address: SocketAddr) -> bool {
         let statistics = self.socket.statistics();
+        // If this host sends to its own public address, NAT returns the datagram, and `translated` lists this host.
         let reaches_itself = statistics.translated.get(&self.this.address) == Some(&address);
         address == self.addresses.underlay || reaches_itself || statistics.public_addresses.contains(&address.ip())
     }
 
-    /// Returns the public address under which a host is listed in `seeds`, if this host reaches it only through NAT.
+    /// Returns the public address of `host`, which is the source address of its datagrams after NAT.
+    ///
+    /// Returns `None` if the setting `seeds` does not list that address, or if `host` can also be reached without NAT.
     pub(super) fn public_address(&self, host: &Member) -> Option<IpAddr> {
         let source = *self.socket.statistics().translated.get(&host.address)?;
-        // Datagrams from the advertised address prove a path without NAT, unless they came through WireGuard.
+        // If datagrams also arrive from the address that `host` advertises, there is a path without NAT. That does not
+        // hold for a WireGuard address, because the tunnel itself may pass through NAT.
         let is_direct =
             self.socket.statistics().authenticated.contains(&host.address) && !is_wireguard_address(host.address.ip());
         (!is_direct && self.seed_addresses().contains(&source)).then(|| source.ip())
     }
 
-    /// Whether a reachable host sends from `address`. A host behind NAT counts too, although it advertises another
-    /// address.
+    /// Whether `address` belongs to a host whose heartbeats arrive. `address` may be the address that the host
+    /// advertises, or the public address of a host behind NAT.
     pub(super) fn answers_at(&self, address: SocketAddr) -> bool {
         let statistics = self.socket.statistics();
         let translated = statistics.translated.iter().filter(|(_, source)| **source == address);

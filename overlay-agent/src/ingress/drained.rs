@@ -1,7 +1,9 @@
-//! Remembers the local containers for which `cnm drain` was run, and which get no new ingress connections.
+//! Remembers which of this host's containers are *drained*. After `cnm drain`, a container gets no new connections from
+//! the routing mesh (ingress).
 //!
-//! A container is identified by the link index of its host-side veth. A container that is started again may have the
-//! same id and address, but gets a new veth. A file in `/run` keeps the indexes while the agent is restarted.
+//! A container is identified by the link index of its host-side veth. A restarted container may have the same id and
+//! address, but it gets a new veth, so it is not drained any more. The indexes are saved in a file in `/run`, so that
+//! they survive a restart of the agent.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,6 +13,7 @@ use linux::Linux;
 use model::{Kernel as _, KernelError, Link, LinkName, Netns, OwnerTag};
 use system::file::{self, Access, Durability};
 
+/// The link indexes of the drained containers' host-side veths, and the path of the file in which they are saved.
 pub(super) struct Drained {
     path: PathBuf,
     links: BTreeSet<u32>,
@@ -23,6 +26,7 @@ impl Drained {
         Self { path, links: links.unwrap_or_default() }
     }
 
+    /// Marks the containers with these host-side veths as drained.
     pub(super) fn add(&mut self, links: &[Link]) -> Result<(), KernelError> {
         self.links.extend(links.iter().map(|link| link.index));
         self.save()

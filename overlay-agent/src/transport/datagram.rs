@@ -1,5 +1,11 @@
-//! Encodes and encrypts the datagrams between agents. A datagram consists of a version byte, a nonce, and the header
-//! and payload, which are encrypted with XChaCha20-Poly1305.
+//! Encodes and encrypts the UDP datagrams between agents.
+//!
+//! A datagram consists of a version byte, a nonce, a header and a payload. The header and the payload are encrypted
+//! with XChaCha20-Poly1305.
+//!
+//! Most datagrams carry a gossip message, or one part of a message that is too long for one datagram. The others are
+//! *handshakes*. From a handshake, an agent learns the other agent's *session id*: a random number that identifies one
+//! agent process.
 
 use datagram_cipher::{decrypt, encrypt};
 
@@ -13,8 +19,9 @@ pub(super) const MAX_PAYLOAD_BYTES: usize = MAX_DATAGRAM_BYTES - 1 - NONCE_SIZE 
 pub(super) const OLDEST_VERSION: u8 = 1;
 /// The newest datagram version that this agent can read and write. Two agents use the newest version that both know.
 pub(super) const NEWEST_VERSION: u8 = 1;
-/// The lengths of the nonce and of the authentication tag, in bytes.
+/// The length of the nonce, in bytes.
 const NONCE_SIZE: usize = 24;
+/// The length of the authentication tag, in bytes.
 const TAG_SIZE: usize = 16;
 
 /// Stands for a session id that is not known yet. No process has this id.
@@ -23,7 +30,7 @@ pub(super) const UNKNOWN_SESSION: u64 = 0;
 /// Length of a key in bytes.
 pub(crate) const KEY_SIZE: usize = 32;
 
-/// The keys of the cluster. The first key encrypts, all of them decrypt.
+/// The keys of the cluster. Datagrams are encrypted with the first key, and can be decrypted with any of the keys.
 #[derive(Clone)]
 pub(crate) struct Keys(Vec<[u8; KEY_SIZE]>);
 

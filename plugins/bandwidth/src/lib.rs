@@ -2,8 +2,9 @@
 //!
 //! This crate parses the configuration. `model::Shaping` computes the parameters of the kernel's queueing disciplines.
 //!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! The plugin does not change the kernel itself. Its method `adjust` returns a description of what ADD must set up for
+//! the container's interface (`owner`), and `cleanups` lists what DEL and GC must remove. The crate `lifecycle` makes
+//! these changes.
 
 #![forbid(unsafe_code)]
 
@@ -39,7 +40,8 @@ runtimeConfig.bandwidth; they are ignored if the configuration has its own.";
         let mut result = previous;
         let mut endpoint = Vec::new();
         if ingress.is_some() || egress.is_some() {
-            // `ports` are the candidates for the host's end of the container's veth pair.
+            // The limits are set on the host's end of the container's veth pair. prevResult may list several host
+            // interfaces without saying which one is the veth, so pass all of their names (`ports`).
             let on_host = result.interfaces.iter().filter(|link| link.sandbox.is_empty());
             let ports = on_host.map(|link| link.name.clone()).collect();
             let owner = owner.clone();

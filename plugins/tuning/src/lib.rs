@@ -1,10 +1,8 @@
 //! The CNI plugin `tuning`: sets sysctls of a container and attributes of its interface, such as MAC and MTU.
 //!
-//! This crate parses the configuration. The crate `lifecycle` saves the original attributes, changes them, and restores
-//! them on DEL.
-//!
-//! `adjust` changes nothing itself: it describes what ADD must set up for `owner`, the container's interface in this
-//! network. `cleanups` lists what DEL and GC remove.
+//! This crate parses the configuration, but does not change the kernel. The method `adjust` returns a description of
+//! what ADD must set up for the container's interface (`owner`), and `cleanups` lists what DEL and GC must undo. The
+//! crate `lifecycle` does that work: it saves the original attributes, changes them, and restores them on DEL.
 
 #![forbid(unsafe_code)]
 
@@ -42,6 +40,7 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
     fn adjust(&self, owner: &Owner, previous: AddResult, _host: &dyn Host) -> Result<Adjustment, Error> {
         let Self { sysctls, attributes, unreachable, directory } = self;
         let mut result = previous;
+        // Update the container's interface in the result, so that it shows the new MAC address and MTU.
         let is_tuned_link = |link: &&mut cni::Interface| link.name == owner.ifname && !link.sandbox.is_empty();
         for link in result.interfaces.iter_mut().filter(is_tuned_link) {
             if let Some(mac) = attributes.mac {
@@ -55,8 +54,8 @@ that match anywhere in the name; ^net\\.ipv4\\.x$ matches one name only.";
             attributes: *attributes,
             directory: directory.clone(),
         };
-        // An `unreachable` route does not disappear with the interface. So DEL must delete the route, and finds it by
-        // its metric: a hash of the container id and the interface name.
+        // An `unreachable` route does not disappear with the interface, so DEL must delete it. To let DEL recognise the
+        // route, its metric is a hash of the container id and the interface name.
         let routes = unreachable
             .iter()
             .map(|subnet| Route { priority: owner.route_metric(), ..Route::new(subnet.trunc(), None) });

@@ -2,7 +2,11 @@
 //! and the other in the container's network namespace (the *sandbox*).
 //!
 //! `owner` identifies an endpoint by network name, container id and interface name. cnm hashes these values into the
-//! host-side veth's name, and into a *tag* in the veth's alias. The reference plugins choose a random name instead.
+//! host-side veth's name (`spec.name`), and into a *tag* in the veth's alias. The reference plugins choose a random
+//! name instead. `previous` is prevResult, the result of the endpoint's ADD.
+//!
+//! The host-side veths of a network are in one link group (`IFLA_GROUP`), `network_group`, so that DEL can see whether
+//! any endpoint is left. DEL first moves its own veth to another group, `leaving_group`.
 
 use std::collections::HashSet;
 
@@ -28,9 +32,10 @@ use crate::veth::host_end;
 ///
 /// The steps are:
 ///
-/// - Move the veth out of the link group by which the network's remaining endpoints are counted.
+/// - Move the veth out of the link group (`IFLA_GROUP`) of the network's endpoints, so that the veth does not count as
+///   a user of the network.
 /// - Disable the veth's bridge port, so that no packet passes unfiltered during the next steps.
-/// - Delete the firewall rules, and the network's shared objects if this was the last endpoint.
+/// - Delete the endpoint's firewall rules. If this was the last endpoint, also delete the network's shared objects.
 /// - Delete the veth.
 pub(crate) fn delete(
     kernel: &mut dyn LockableKernel,
@@ -50,7 +55,8 @@ pub(crate) fn delete(
         failures.add_ignoring(&[ENODEV], replies);
     }
     failures.add(kernel.firewall().remove(PluginRules::Driver, owner, known_intents));
-    // The host needs some networks even without endpoints, such as an overlay with `ingress`.
+    // Some networks keep their links and rules after the last endpoint is deleted. For example, an overlay with
+    // `ingress` needs them to forward published ports to containers on other hosts.
     if !network.outlives_endpoints {
         failures.add(delete_if_unused(kernel, &owner.network, network));
     }
@@ -59,8 +65,8 @@ pub(crate) fn delete(
     }
 }
 
-/// Finds the host's end of the endpoint's veth pair by cnm's name for it. A pair that the reference plugins created is
-/// found through prevResult, or through its end in the sandbox.
+/// Finds the host's end of the endpoint's veth pair. If cnm has created the pair, that end is named `spec.name`. A pair
+/// from the reference plugins has a random name, and is found through prevResult or through its end in the sandbox.
 pub(crate) fn find(
     kernel: &mut dyn Kernel,
     owner: &Owner,
@@ -87,8 +93,10 @@ pub(crate) fn find(
         return Ok(None);
     };
     let Some(host_veth) = host_end(kernel, &sandbox_end)? else { return Ok(None) };
-    // Make sure that the pair belongs to this network. Either prevResult lists its host end, or that end has a
-    // reference plugin's name and the expected master.
+    // The sandbox's interface could belong to another network. Accept the pair only in these cases:
+    // - prevResult lists the host's end.
+    // - The host's end is named like a veth of the reference plugins, and is attached to the configured bridge (or to
+    //   nothing, if the network has no bridge).
     let is_recorded = previous.is_some_and(|result| {
         result.interfaces.iter().any(|link| link.sandbox.is_empty() && link.name == host_veth.name)
     });
@@ -113,7 +121,7 @@ pub fn is_reference_name(name: &str) -> bool {
     name.strip_prefix("veth").is_some_and(|rest| rest.len() == 8 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// Deletes the links and firewall rules of the network that belong to none of the `valid` endpoints.
+/// GC: deletes the veths and firewall rules of the network `name` that belong to none of the `valid` endpoints.
 pub(crate) fn remove_invalid(
     kernel: &mut dyn LockableKernel,
     name: &str,
@@ -137,8 +145,10 @@ pub(crate) fn remove_invalid(
     failures.into_result()
 }
 
-/// Whether GC must delete `link`, which is in one of the network's link groups: it is a host-side veth whose name is
-/// not in `valid`. Names are compared instead of aliases, because a killed ADD may not have set the alias.
+/// Whether GC must delete `link`: cnm has created it as a host-side veth of `network`, but its name is not among the
+/// names of the valid endpoints' veths (`valid`). The caller has selected `link` by its link group (`IFLA_GROUP`).
+///
+/// Names are compared instead of aliases, because a killed ADD may not have set the alias.
 fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
     // cnm's veth names have 15 characters, and the reference plugins' names have 12.
     let has_cnm_name = link.name.len() == 15 && link.name.starts_with("veth");
@@ -148,8 +158,9 @@ fn is_garbage(link: &Link, network: &str, valid: &HashSet<String>) -> bool {
 }
 
 /// Compares both ends of the endpoint's veth pair with `spec`, and returns the name of the host's end. That name
-/// differs from `spec.name` if the reference plugins created the pair. `sandbox_end` is the sandbox interface in
-/// `previous`.
+/// differs from `spec.name` if the reference plugins created the pair.
+///
+/// `sandbox_end` is prevResult's entry for the container's interface, which has the expected MAC address.
 pub(crate) fn check(
     session: &mut Session<'_>,
     owner: &Owner,
@@ -184,20 +195,22 @@ pub(crate) fn check(
     Ok(name)
 }
 
-/// Looks up the host's end of the endpoint's veth pair by cnm's name for it, then by the name in prevResult.
+/// Looks up the host's end of the endpoint's veth pair. Tries the name that cnm would give it (`spec.name`), and then
+/// the name in prevResult.
 pub(crate) fn find_recorded(session: &mut Session<'_>, spec: &LinkSpec, previous: &AddResult) -> Result<Link, Error> {
     let may_be_host_veth = |link: &&Interface| link.sandbox.is_empty() && Some(&link.name) != spec.master.as_ref();
     let mut link = session.link(Netns::Host, &spec.name)?;
     if let (None, Some(recorded)) = (&link, previous.interfaces.iter().find(may_be_host_veth)) {
-        // Accept only a veth. If the configuration has switched to another bridge since ADD, `recorded` is the old
-        // bridge.
+        // prevResult lists the bridge as well as the veth, and `may_be_host_veth` skips only the configured bridge. If
+        // the configuration has switched to another bridge since ADD, `recorded` is the old bridge. So check that the
+        // link is a veth.
         link = session.link(Netns::Host, &recorded.name)?.filter(|link| link.is_a(&spec.kind));
     }
     link.ok_or_else(|| missing(format!("{} {} on the host", spec.kind.name(), spec.name)))
 }
 
-/// Restores settings of the endpoint's link: bridge, MTU, state and alias of the host's end. `alias` is the alias that
-/// ADD would set now.
+/// Repairs the host's end of the endpoint's veth pair: attaches it to its bridge, restores its MTU and alias, and
+/// brings it up. `alias` is the alias that ADD would set now.
 ///
 /// # Errors
 /// If the link does not exist any more: it cannot be created without a new ADD.
@@ -214,11 +227,11 @@ pub(crate) fn repair(
     if let Some(mtu) = spec.mtu.filter(|mtu| link.mtu != *mtu) {
         session.queue(Netns::Host, Change::Mtu(index(), mtu));
     }
-    // The alias identifies the attachment by a pair of hashes (the tag). It also lists the network's links that another
-    // program has created (foreign links), such as an administrator's bridge.
-    // - If the tag is right, rewrite the alias only if the foreign links have changed.
-    // - Otherwise write the alias only if cnm has named the veth. A veth with another name comes from the reference
-    //   plugins, and gets its alias from `cnm upgrade`.
+    // Decide whether to write the alias. An alias has a tag, which identifies the endpoint. It also lists the network's
+    // *foreign* links, which another program has created, such as an administrator's bridge.
+    // - If the veth has the right tag, its alias is outdated only if the list of foreign links has changed.
+    // - If the tag is missing or wrong, write the alias, provided that cnm has named the veth. A veth with another name
+    //   comes from the reference plugins, and gets its alias from `cnm upgrade`.
     let is_outdated = if OwnerTag::read(&link.alias) == Some(owner.tag()) {
         !OwnerTag::foreign_links(&link.alias).eq(OwnerTag::foreign_links(&alias))
     } else {

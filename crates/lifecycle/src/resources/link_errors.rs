@@ -1,8 +1,11 @@
 //! Errors with advice, for links that cannot be created and for existing links that cannot be used.
 //!
-//! A *shared* link serves all endpoints of a network, like its bridge. In the messages, "master" is the configuration
-//! key for the parent interface of a macvlan or ipvlan. The field `Link::master` has the kernel's meaning instead: the
-//! bridge, bond or VRF that a link is in.
+//! `spec` describes the wanted link. A *shared* link, such as a bridge, serves all endpoints of a network. cnm marks
+//! the shared links that it creates with a link group (`IFLA_GROUP`) and an alias, both derived from the network's
+//! name.
+//!
+//! "Master" has two meanings. In the messages, it is the configuration key for the parent interface of a macvlan or
+//! ipvlan. The field `Link::master` has the kernel's meaning: the bridge, bond or VRF that a link is in.
 
 use cni::{Code, Error};
 use model::errno::{EBUSY, EINVAL};
@@ -158,8 +161,8 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     if *wanted != MacvlanMode::Passthru && *mode != MacvlanMode::Passthru {
         return None;
     }
-    // cnm's alias ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`. Print these names, but escape them: the
-    // container can change the alias.
+    // If cnm has created `sibling`, its alias ends with `[ADDRESSES] net: NAME, if: NAME, id: ID`. Describe the
+    // container by the text after the addresses. Escape that text, because the container can change the alias.
     let names = OwnerTag::read(&sibling.alias).and_then(|_| sibling.alias.split_once("] "));
     let who = match names {
         Some((_, names)) => format!("the container with {}", names.escape_debug()),
@@ -171,11 +174,13 @@ fn passthru_conflict(wanted: &LinkKind, parent: &Parent, sibling: &Link) -> Opti
     ))
 }
 
-/// Finds an existing macvlan or ipvlan, in any namespace, that would share its parent with a new link of `kind`. The
-/// first match shows which of the two kinds the parent has: it cannot have both.
+/// Finds an existing macvlan or ipvlan, in any namespace, that would share its parent with a new link of `kind`.
+///
+/// A parent can have macvlans or ipvlans, but not both. So one match is enough to tell which kind the parent has.
 fn find_sibling(session: &mut Session<'_>, kind: &LinkKind, parent: &Parent) -> Option<Link> {
     let is_macvlan_or_ipvlan = |link: &Link| matches!(link.kind, LinkKind::Macvlan { .. } | LinkKind::Ipvlan { .. });
-    // A macvlan on top of a macvlan gets the lower macvlan's parent, and ipvlans behave alike.
+    // If `parent` is itself a macvlan, the kernel attaches a new macvlan to `parent`'s own parent instead. The same
+    // holds for an ipvlan on an ipvlan.
     let real_parent = session.link(parent.netns, &parent.name).ok()??.parent_for(kind);
     let is_on_parent = |link: &Link| is_macvlan_or_ipvlan(link) && link.parent == real_parent;
     let local_links = session.kernel.links(parent.netns, ALL_LINKS).ok()?;
@@ -223,7 +228,8 @@ pub(crate) fn check_mtu(wanted: Option<u32>, parent: u32) -> Result<(), Error> {
 /// If cnm has created `link` for a network other than `network`, returns a phrase that describes the other network in
 /// an error message.
 pub(super) fn other_network(link: &Link, network: &str) -> Option<String> {
-    // cnm marks a shared link by a link group, and then by an alias. If ADD was killed in between, the alias is empty.
+    // cnm creates a shared link in its network's link group, and sets the alias afterwards. If ADD was killed in
+    // between, the alias is empty, and only the group shows that the link belongs to another network.
     if link.alias.is_empty() && is_shared_group(link.group) && link.group != shared_group(network) {
         return Some("another network".into());
     }

@@ -68,8 +68,8 @@ impl<D: Driver> PendingAdd<'_, D> {
         // Ask the driver for everything that depends on the assigned IP addresses: the gateway, routes, firewall rules,
         // and the result of ADD.
         let mut join = driver.join(owner, sandbox, lease)?;
-        // Put the DHCP server's DNS settings into the result, unless the CNI request overrides them. Most drivers would
-        // discard an IPAM plugin's DNS settings, as the reference plugins do.
+        // Most drivers leave an IPAM plugin's DNS settings out of the result, as the reference plugins do. Make an
+        // exception for DHCP: report the DHCP server's DNS settings, unless the CNI request has its own.
         if let Some(dns) = dhcp_dns
             && self.request.map(Request::dns_override).transpose()?.flatten().is_none()
         {
@@ -80,14 +80,15 @@ impl<D: Driver> PendingAdd<'_, D> {
             // Set the alias before creating any firewall rule: DEL derives the rules to delete from the addresses in
             // the alias.
             let addresses: Vec<_> = join.result.ips.iter().map(|ip| ip.address).collect();
-            // The new veth's alias also lists the network's links that cnm has not created, such as an administrator's
-            // bridge, so that a repair never recreates them. The veth has no previous alias, hence `""`.
+            // Record in the alias which of the network's links another program has created, such as an administrator's
+            // bridge. If such a link is deleted later, a repair then knows that it must not recreate the link. The
+            // argument `""` is the veth's current alias, which is still empty.
             let foreign = resources::link::foreign_links(&mut session, &network.resources, "")?;
             let alias = owner.full_alias(&addresses, join.name.as_deref(), &foreign);
             session.queue(Netns::Host, Change::Alias(LinkName::Index(link), alias));
         }
-        // The driver may derive a new MAC address from the IP address. Then describe the endpoint again, because the
-        // rule for `macspoofchk` contains the MAC address.
+        // The driver may have derived a new MAC address from the IP address. In that case, ask the driver for the
+        // endpoint's resources again, because the firewall rule for `macspoofchk` must contain the new MAC address.
         let link_resources = match join.mac {
             Some(mac) => {
                 session.set_mac(&owner.ifname, mac)?;
@@ -126,7 +127,8 @@ impl<D: Driver> PendingAdd<'_, D> {
 fn wait_for_port(session: &mut Session<'_>, name: &str) -> Result<(), Error> {
     let link = session.link(Netns::Host, name)?.unwrap_or_default();
     let link = session.kernel.wait_up(&LinkName::Index(link.index))?;
-    // Both ends of a new veth pair have the same MTU, so this saves looking up the container's end.
+    // The result of ADD needs the MTU of both ends of the veth pair. A new pair has the same MTU at both ends, so store
+    // this end's MTU in the link cache, which saves a lookup of the container's end.
     session.set_unknown_mtu(link.mtu);
 
     match link.operstate_name() {

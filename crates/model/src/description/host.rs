@@ -28,8 +28,8 @@ pub trait Host {
 
     /// Returns the link of the first default route, IPv4 before IPv6; `None` if there is none.
     ///
-    /// This link is the default parent of a macvlan or ipvlan. With their key `linkInContainer`, the parent is in the
-    /// sandbox, so `netns` says where to look.
+    /// This link is the default parent of a macvlan or ipvlan. `netns` is usually the host's namespace. It is the
+    /// sandbox if the network's configuration sets `linkInContainer`.
     fn default_link(&self, netns: Netns) -> Result<Option<Link>, KernelError>;
 
     /// Lists the default routes of the host ([`Kernel::default_routes`]).
@@ -42,6 +42,7 @@ pub trait Host {
     fn has_feature(&self, feature: KernelFeature) -> Result<bool, KernelError>;
 }
 
+// The methods of `Kernel` need `&mut self`, but `Host` offers only `&self`, hence the `RefCell`.
 impl<K: Kernel + ?Sized> Host for RefCell<&mut K> {
     fn link(&self, name: &LinkName) -> Result<Option<Link>, KernelError> {
         self.borrow_mut().link(Netns::Host, name)

@@ -1,4 +1,8 @@
-//! Contacts the seeds: the hosts in the configuration from which this host learns of all other hosts.
+//! Contacts the *seeds*: the hosts that the agent's configuration lists by name or address. From a seed, this host
+//! learns of all other hosts in the cluster.
+//!
+//! A background task contacts each seed once a second for as long as no heartbeats arrive from that seed. Meanwhile it
+//! also repeats the DNS lookup of the seed's name, at growing intervals.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,14 +15,15 @@ use tokio::time::Instant;
 
 use super::instance::Instance;
 
-/// How often the agent contacts a seed that is not alive, which means that no heartbeats arrive from it.
+/// How often the agent contacts a seed from which no heartbeats arrive.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The longest pause between two DNS lookups of a seed that is not alive.
+/// The longest pause between two DNS lookups of a seed from which no heartbeats arrive.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The address of each seed, or `None` if its name cannot be resolved.
 type Addresses = BTreeMap<String, Option<SocketAddr>>;
 
+/// The configured seeds, and the background task that resolves their names and contacts them.
 pub(in crate::cluster) struct Seeds {
     names: watch::Sender<Vec<String>>,
     addresses: watch::Receiver<Addresses>,
@@ -28,8 +33,10 @@ pub(in crate::cluster) struct Seeds {
 }
 
 impl Seeds {
-    /// Starts a task that contacts the seeds until the result is dropped. A seed at `own_address` is skipped.
-    /// `membership` is the gossip instance for the cluster's membership.
+    /// Starts a task that contacts the seeds, except a seed at `own_address`. Dropping the returned value stops the
+    /// task.
+    ///
+    /// `membership` is the gossip instance through which the agents exchange the list of hosts and their heartbeats.
     pub(in crate::cluster) fn contact(names: Vec<String>, own_address: SocketAddr, membership: Arc<Instance>) -> Self {
         let names = watch::Sender::new(names);
         let (sender, addresses) = watch::channel(Addresses::new());
@@ -38,6 +45,7 @@ impl Seeds {
         Self { names, addresses, added: BTreeMap::new(), _task: task }
     }
 
+    /// Replaces the list of seeds after a reload of the configuration.
     pub(in crate::cluster) fn replace(&mut self, names: Vec<String>) {
         let previous = self.names.send_replace(names.clone());
         self.added.retain(|name, _| names.contains(name));
@@ -63,15 +71,18 @@ impl Seeds {
 
 struct Seed {
     address: Option<SocketAddr>,
-    /// The earliest time for the next DNS lookup. A seed is not looked up while it is alive.
+    /// The earliest time for the next DNS lookup. A seed is not looked up while its heartbeats arrive.
     next_lookup: Instant,
-    /// The pause after the next lookup. It doubles each time, up to [`MAX_PAUSE`].
+    /// How long to wait between the next DNS lookup and the one after it. Doubles with each lookup, up to
+    /// [`MAX_PAUSE`].
     pause: Duration,
 }
 
-/// Contacts all seeds that are not alive.
+/// Once a second, contacts each seed from which no heartbeats arrive. Sends the seeds' resolved addresses to
+/// `addresses`.
 ///
-/// The seeds connect a cluster again after a partition, even if its sides have forgotten each other.
+/// This continues after the host has joined the cluster. So the two sides of a network partition find each other again
+/// through the seeds, even if they have forgotten each other's hosts.
 async fn contact_seeds(
     mut configured: watch::Receiver<Vec<String>>,
     own_address: SocketAddr,
